@@ -9,11 +9,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from meshnode.api.views.adoption import AdoptedView, ReleasedView
     from meshnode.api.views.backup import BackupView, RestoreView
     from meshnode.api.views.bundles import ExportView, IntakeView
     from meshnode.api.views.clock import ClockRepair, ClockStatus
     from meshnode.api.views.common import (
         AcknowledgedView,
+        AdoptedFileView,
         BehindView,
         CellView,
         ChangeView,
@@ -117,7 +119,9 @@ if TYPE_CHECKING:
     from meshnode.node.threaded import BlockingIterator
 
 __all__ = [
-    "AcknowledgedView",
+    "AdoptedFileView",
+    "AdoptedFileView AcknowledgedView",
+    "AdoptedView",
     "AnnouncementView",
     "AskedView",
     "Attached",
@@ -200,6 +204,7 @@ __all__ = [
     "Receipt",
     "RecordView",
     "RegistrationError",
+    "ReleasedView",
     "ReloadView",
     "RequestView",
     "RestoreView",
@@ -250,6 +255,7 @@ _MODULES = {
     "control.attached.blocking": "BlockingAttached",
     "model.policy": "TableClass",
     "features.backup.backup": "backup",
+    "api.views.adoption": "AdoptedView ReleasedView",
     "api.views.backup": "BackupView RestoreView",
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",

@@ -16,11 +16,13 @@ from typing import Any, Final
 
 from meshnode.api.operation import Operation, declared_in, operation
 from meshnode.api.policy_settings import PolicyName, PolicyValue
+from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.api.views.common import (
     AcknowledgedView,
+    AdoptedFileView,
     ChangeView,
     CheckReport,
     ForgetReport,
@@ -267,6 +269,42 @@ class Operations:
     @operation("conflicts", raises=(NotFoundError,))
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
         """Close a conflict and keep the current value. The same two writes are not reported again."""
+
+    # --- Adopted files
+
+    @operation("adoption", raises=(NotFoundError, RegistrationError, BusyError), waits=True)
+    async def adopt_file(
+        self,
+        file: str | Path,
+        *,
+        tables: Sequence[str] = (),
+        local: Sequence[str] = (),
+        schema: str | None = None,
+        own_numbers: bool = False,
+        table_class: str | None = None,
+        existing: str | None = None,
+        references: Mapping[str, str] | None = None,
+        id_block: int | None = None,
+        dry_run: bool = False,
+    ) -> AdoptedView:
+        """Back up an application's SQLite file, and sync it from now on. `adopted_files` shows the progress.
+
+        `tables` selects tables and `local` leaves some out; those that cannot sync stay local. `schema` keeps the table
+        names of two files apart. `existing` is "copy" or "merge", and says what the file's rows are if their ids
+        overlap with the mesh's. `references` maps `table.column` to its parent table where the schema does not.
+        `id_block` is the number of ids that a device takes at a time. `own_numbers` and `table_class` are as for
+        `add_table`. Call it again to add tables or change these answers.
+
+        Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync or a name is taken.
+        """
+
+    @operation("adoption", raises=(NotFoundError, BusyError), waits=True)
+    async def release_file(self, file: str | Path | None = None) -> ReleasedView:
+        """Stop syncing an adopted file (default: the only one), and restore its original schema."""
+
+    @operation("adoption", reads=True)
+    async def adopted_files(self) -> list[AdoptedFileView]:
+        """Return each adopted file with its tables, and why it is not current if it is not."""
 
     # --- Replication
 

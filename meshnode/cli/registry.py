@@ -69,7 +69,9 @@ COMMANDS: Final = (
             "table class drafts private",
         ],
     ),
-    CommandSpec("adopt", "tables", "sync the tables of an existing database", ["adopt APP.db --table notes"]),
+    CommandSpec(
+        "adopt", "tables", "sync the tables of an existing database", ["adopt APP.db --dry-run", "adopt APP.db"]
+    ),
     CommandSpec("release", "tables", "stop syncing an adopted database", ["release APP.db"]),
     CommandSpec(
         "put",

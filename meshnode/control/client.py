@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
@@ -11,6 +12,7 @@ from typing import Any, TypeVar, cast
 
 from meshnode.api.json_values import from_json_builtins, parse_json
 from meshnode.api.operation import Operation
+from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.common import (
     WaitResult,
@@ -94,6 +96,12 @@ class ControlClient(ControlOperations):
 
     def import_events(self, file: str | Path) -> AsyncIterator[IntakeView]:
         return super().import_events(str(Path(file).absolute()))
+
+    async def adopt_file(self, file: str | Path, **options: Any) -> AdoptedView:
+        return await super().adopt_file(os.path.abspath(file), **options)  # noqa: ASYNC240
+
+    async def release_file(self, file: str | Path | None = None) -> ReleasedView:
+        return await super().release_file(None if file is None else os.path.abspath(file))  # noqa: ASYNC240
 
     async def verify(
         self,

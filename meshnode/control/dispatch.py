@@ -42,8 +42,12 @@ def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
             arguments["limit"] = max(1, min(arguments["limit"], EVENTS_PER_PAGE))
         case "import-rows" if len(arguments["rows"]) > ROWS_PER_IMPORT:
             raise UsageError(f"one call can import at most {ROWS_PER_IMPORT} rows")
-        case "export-events" | "import-events" if not os.path.isabs(arguments["file"]):
+        case "export-events" | "import-events" | "adopt-file" | "release-file" if _is_relative(arguments["file"]):
             raise UsageError("`file` must be an absolute path, because the node has its own working directory")
+
+
+def _is_relative(path: str | None) -> bool:
+    return path is not None and not os.path.isabs(path)
 
 
 async def _pong() -> requests.Pong:

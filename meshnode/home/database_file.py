@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import ModuleType
@@ -21,6 +22,7 @@ from meshnode.store.sqlite import connection
 from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
+from meshnode.store.tables import adopted_files
 from meshnode.util.file_guard import is_open_database
 from meshnode.util.file_locks import lock_files
 from meshnode.util.private_files import open_file
@@ -105,19 +107,29 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
     return file
 
 
+def adopted_paths(home: Home, *, primary: bool = False) -> list[Path]:
+    """Return the resolved paths of a home's adopted files, or only that of the one that stands for its database."""
+    if not home.database_path.exists() or is_encrypted(home.database_path):
+        return []
+    with closing(DatabaseFile(home.database_path).reader()) as reader, reader.snapshot() as tx:
+        listed = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_files'").fetchone()
+        files = adopted_files.read_all(tx) if listed else []
+    return [(home.path / file.path).resolve() for file in files if file.options.primary or not primary]
+
+
 def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_only: bool = False) -> Any:
     """Open a DB-API connection to a node's database, to read replicated tables or use the application's own.
 
     The connection and its exceptions come from `sqlite3`, or from `sqlcipher3` if the database is encrypted. `home` is
-    the same as for `Node`. Writes through this connection replicate only for adopted tables (`Node.adopt`); write to
-    other replicated tables through the node.
+    the same as for `Node`. After an adoption, this opens the first adopted file, and writes to its synced tables
+    replicate. Otherwise, write to replicated tables through the node.
 
     Raises NotFoundError if the home has no node, IdentityError if its key cannot be read, and StoreError if the
     database cannot be opened.
     """
     place = home if isinstance(home, Home) else Home(home if home is not None else default_home())
     place.refuse_empty()
-    file = database_of(place)
+    file = next(map(DatabaseFile, adopted_paths(place, primary=True)), None) or database_of(place)
     target = f"{file.path.absolute().as_uri()}?mode={'ro' if read_only else 'rw'}"
     try:
         opened = connect(file.sqlite, target, file.key, uri=True)

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+import math
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext, suppress
 from typing import Any
 
 from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
 from meshnode.api.views.common import Receipt, WaitResult
+from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.retention import maintenance
 from meshnode.features.tables.row_writes import Write
 from meshnode.features.tables.table_access import TableAccess
-from meshnode.home.database_file import database_of
+from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import check_not_moved
+from meshnode.model.site import SiteKey
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
+from meshnode.store.tables import adopted_files
 
 
 class LocalNode(Operations, TableAccess):
@@ -27,7 +31,7 @@ class LocalNode(Operations, TableAccess):
 
     def __init__(self, home: Home, storage: Storage | None, *, running: bool = False) -> None:
         self._runtime = Runtime(home, storage, running=running)
-        self._services = Services(self._runtime, self)
+        self._services = Services(self._runtime, self, self._paused)
         super().__init__(self._services.change_feed, self._services.transactions)
 
     @property
@@ -43,8 +47,8 @@ class LocalNode(Operations, TableAccess):
     async def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
         """Replicate plain SQL writes to these tables of the node's database, or to all. Return the tables' names.
 
-        Existing rows are signed in the background. The options are those of `add_table`. Raises RegistrationError, and
-        changes nothing, if any table cannot be adopted.
+        This is `adopt_file` for the file that was passed to `open` as `database`. The node's own tables move out of
+        that file. Raises RegistrationError, and changes nothing, if a table that is named cannot be adopted.
         """
         return await self._services.adoption.adopt(*tables, own_numbers=own_numbers, table_class=table_class)
 
@@ -65,6 +69,14 @@ class LocalNode(Operations, TableAccess):
         """Raise ClosedError unless the node is open."""
         self._runtime.check_open()
 
+    def _paused(self) -> AbstractAsyncContextManager[None]:
+        return nullcontext()
+
+    async def _query_files(self) -> list[DatabaseFile]:
+        await self._runtime.files.flush()
+        path = await self._runtime.files.primary_path()
+        return [self.storage.file] if path is None else [DatabaseFile(path), self.storage.file]
+
     def _ended(self) -> bool:
         return self._runtime.closed
 
@@ -83,10 +95,29 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
     if writing and not taking_back:
         check_not_moved(home)
     key = home.site_key() if writing else None
-    storage = await asyncio.to_thread(lambda: Storage.open(database_of(home, key), key))
+    storage = await asyncio.to_thread(open_storage, home, key)
     try:
+        node = LocalNode(home, storage)
         if writing:
             await maintenance.finish_erasure(storage)
-        yield LocalNode(home, storage)
+            if await storage.read(adopted_files.read_all):
+                await node._services.adoption.start()
+        yield node
+        await node._runtime.files.flush(math.inf)  # show what the command received
     finally:
         await storage.close()
+
+
+def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False) -> Storage:
+    """Open the home's database, read-only without `key`. A writer first moves it out of an adopted file."""
+    if key is not None and _is_in_adopted_file(database_of(home, key)):
+        from meshnode.features.adoption.store_move import move_store_out
+
+        move_store_out(home)
+    return Storage.open(database_of(home, key), key, writes_paused)
+
+
+def _is_in_adopted_file(file: DatabaseFile) -> bool:
+    with suppress(MeshError), closing(file.reader()) as reader, reader.snapshot() as tx:  # opening reports the error
+        return adopted_files.has_old_adoption(tx)
+    return False

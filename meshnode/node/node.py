@@ -19,7 +19,6 @@ from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CloseCode, ClosedError
-from meshnode.features.adoption.capture_task import sign_captured
 from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.replication.network import Network
@@ -27,20 +26,19 @@ from meshnode.features.retention.maintenance import follow_purges, run_maintenan
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config
-from meshnode.home.database_file import database_of
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import SiteKey
-from meshnode.node.local import LocalNode
+from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.network_setup import create_network
 from meshnode.node.open_options import OpenOptions, Settings, check_same_mesh, use_database
 from meshnode.runtime.bootstrap import create_mesh
-from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.runtime.storage import wall_ms
 from meshnode.util.paths import database_path, path_of
-from meshnode.util.tasks import run_in_thread_shielded
+from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 
 class Node(LocalNode):
@@ -216,10 +214,12 @@ class Node(LocalNode):
         if not self.home.founded:
             await self._create_mesh()
         key = self._prepare_home() if self.home.passphrase.may_ask else await run_in_thread_shielded(self._prepare_home)
-        config = await self._services.live_config.load(self._options.settings_of(self.home))
+        config = await self._load_config()
         self._runtime.opened_storage = await asyncio.to_thread(
-            lambda: Storage.open(database_of(self.home, key), key, lambda: self._runtime.peers.recovering)
+            open_storage, self.home, key, lambda: self._runtime.peers.recovering
         )
+        if config.database != self.home.config.database and self._options.config is None:  # the store was moved
+            config = await self._load_config()
         engine = self.storage.engine
         if self._options.invite:
             check_same_mesh(self._options.invite, engine.context.mesh_id)
@@ -234,6 +234,7 @@ class Node(LocalNode):
         )
         await store_policy(self._runtime, config)
         self._runtime.started_ms = wall_ms()
+        await self._services.adoption.start()
         if online:
             await self._connect()
         self._start_tasks()
@@ -241,12 +242,15 @@ class Node(LocalNode):
             text = f"the database may be a copy, so this node is not sending changes: {IDENTITY_CHOICE_HINT}"
             await self._network.record_notice("incarnation", None, text)
 
+    async def _load_config(self) -> Config:
+        return await self._services.live_config.load(self._options.settings_of(self.home))
+
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
         work = {
             "meshnode-house": run_maintenance(storage),
             "meshnode-purges": follow_purges(storage, lambda: runtime.peers.ask(), lambda: runtime.peers.log_grew()),
-            "meshnode-capture": sign_captured(storage, lambda: runtime.peers.log_grew()),
+            "meshnode-files": self._services.adoption.follow(),
             "meshnode-settings": self.watch_settings(),
         }
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]
@@ -259,9 +263,7 @@ class Node(LocalNode):
             self._lock.release()
 
     async def _stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self._disconnect()
         if self._runtime.opened_storage is not None:
             self._runtime.opened_storage.changed.ring()
@@ -281,6 +283,21 @@ class Node(LocalNode):
                 except BaseException:
                     self._runtime.closing.set()
                     raise
+
+    @asynccontextmanager
+    async def _paused(self) -> AsyncIterator[None]:
+        """Stop the network and the background tasks while the store moves to another file."""
+        await cancel_and_wait(*self._tasks)
+        async with self._mesh.lock:
+            online = self._network is not None
+            await self._disconnect()
+            try:
+                yield
+            finally:
+                await self._load_config()
+                self._start_tasks()
+                if online:
+                    await self._connect()
 
     async def _reconnect(self) -> None:
         async with self._mesh.lock:

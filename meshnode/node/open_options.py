@@ -13,7 +13,7 @@ from meshnode.errors import ConfigError, StoreError, UsageError
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
-from meshnode.home.database_file import is_encrypted
+from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.directory import Home
 
 
@@ -74,7 +74,7 @@ def use_database(home: Home, database: Path | None) -> None:
     if not home.founded:
         _check_usable(home, database)
         home.config = change_settings(home.config_path, {"database": str(database)}).after.config
-    elif home.database_path.resolve() != database.resolve():
+    elif home.database_path.resolve() != database.resolve() and database.resolve() not in adopted_paths(home):
         raise ConfigError(
             f"the node in {home.path} keeps its tables in {home.database_path}, not in {database}: open it with that "
             "database, or use another home"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +15,7 @@ from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.runtime.runtime import Runtime
 
 if TYPE_CHECKING:
-    from meshnode.features.adoption.operations import AdoptionService
+    from meshnode.features.adoption.service import AdoptionService
     from meshnode.features.apps.service import AppService
     from meshnode.features.bundles.service import BundleService
     from meshnode.features.clock.service import ClockService
@@ -40,7 +42,10 @@ if TYPE_CHECKING:
 class Services:
     """Imports and builds each service on first use, because imports dominate the run time of a short command."""
 
-    def __init__(self, runtime: Runtime, node: Operations) -> None:
+    def __init__(
+        self, runtime: Runtime, node: Operations, paused: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+    ) -> None:
+        self._paused = paused
         self._runtime = runtime
         self._node = node
         self.mesh = Mesh(runtime)
@@ -76,9 +81,9 @@ class Services:
 
     @cached_property
     def adoption(self) -> AdoptionService:
-        from meshnode.features.adoption.operations import AdoptionService
+        from meshnode.features.adoption.service import AdoptionService
 
-        return AdoptionService(self._runtime)
+        return AdoptionService(self._runtime, self.replication.has_caught_up, self._paused)
 
     @cached_property
     def retention(self) -> RetentionService:
@@ -88,9 +93,13 @@ class Services:
 
     @cached_property
     def replication(self) -> ReplicationService:
+        from meshnode.features.adoption.status import unfinished_work
         from meshnode.features.replication.service import ReplicationService
 
-        return ReplicationService(self._runtime, self.mesh)
+        runtime = self._runtime
+        return ReplicationService(
+            runtime, self.mesh, lambda: runtime.storage.read(lambda tx: unfinished_work(tx, runtime.home.path))
+        )
 
     @cached_property
     def reconcile(self) -> ReconcileService:
@@ -115,7 +124,7 @@ class Services:
     def conflicts(self) -> ConflictService:
         from meshnode.features.conflicts.service import ConflictService
 
-        return ConflictService(self._runtime)
+        return ConflictService(self._runtime, self.adoption)
 
     @cached_property
     def member_queries(self) -> MemberQueries:

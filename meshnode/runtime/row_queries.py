@@ -19,13 +19,13 @@ from meshnode.api.views.common import (
 )
 from meshnode.codec import cbor
 from meshnode.model.tokens import is_internal, without_internal
-from meshnode.store.tables.token_keys import complete_key
 from meshnode.store.delivery import policies
 from meshnode.store.log import notices
 from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.token_keys import complete_key
 
 NOTICES_SHOWN = 50  # in a status report
 

@@ -11,6 +11,7 @@ from meshnode.engine.members.membership import load_membership
 from meshnode.errors import BusyError, ClosedError, IdentityError, NotFoundError, UsageError
 from meshnode.home.directory import Home
 from meshnode.model.membership import Membership
+from meshnode.runtime.files import Files, NoFiles
 from meshnode.runtime.peers import Offline, Peers
 from meshnode.runtime.storage import CLOSED_MESSAGE, Storage
 from meshnode.store.sqlite import meta
@@ -32,6 +33,7 @@ class Runtime:
         self.home = home
         self.opened_storage = storage
         self.peers: Peers = Offline()
+        self.files: Files = NoFiles()
         self.running = running  # False when a command opens the home of a stopped node
         self.started_ms = 0
         self.poll_s = None if running else POLL_S
@@ -86,7 +88,11 @@ class Runtime:
             return None  # `meshnode up` reports the problem
 
     async def write(self, job: Callable[[Engine], T], *, joinable: bool = False) -> T:
-        """Run a job that may sign events, and offer them to peers. A `joinable` job may share a group commit."""
+        """Run a job that may sign events, and offer them to peers. A `joinable` job may share a group commit.
+
+        Adopted files are captured first, so that the job follows earlier SQL writes, and show its events afterwards.
+        """
+        await self.files.flush()
         if self.peers.recovering:
             raise BusyError(
                 "this node was restored from an older copy and is fetching its own history from a peer: try again "
@@ -102,6 +108,7 @@ class Runtime:
             written = asyncio.shield(written)  # a cancelled caller's write must still be sent
         result = await written
         await asyncio.sleep(0)  # let connections send before the caller continues
+        await self.files.flush()
         return result
 
     async def write_membership(self, job: Callable[[Engine], T]) -> T:

@@ -171,7 +171,7 @@ class Storage:
 
         Cancelling the future does not stop the job or the change notification.
         """
-        engine, writer, queued_at = self.engine, self._writer, self.meter.now()
+        _, writer, queued_at = self.engine, self._writer, self.meter.now()
         assert writer is not None
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()
@@ -182,7 +182,7 @@ class Storage:
 
         try:
             queued = writer.submit(
-                lambda: self._run(engine, job, OWN if joinable else lane, queued_at), lane, joinable=joinable
+                lambda: self._run(self.engine, job, OWN if joinable else lane, queued_at), lane, joinable=joinable
             )
         except RuntimeError:
             answer.set_exception(ClosedError(CLOSED_MESSAGE))
@@ -261,7 +261,7 @@ class Storage:
                 return  # resumed at the next start
             more, moved = False, True
             try:
-                more = engine.follow_schema()
+                more = self.engine.follow_schema()
             except MeshError as error:
                 moved = False
                 work = "applying a schema or membership change to rows"
@@ -278,6 +278,25 @@ class Storage:
         self._following = more
         if moved:
             self.changed.ring()
+
+    async def relocate(self, move: Callable[[], DatabaseFile]) -> None:
+        """Continue in the file that `move` copies the database to. Subscribers and queued jobs carry on there."""
+
+        def reopen(engine: Engine) -> None:
+            engine.close()
+            try:
+                self.file = move()
+            finally:
+                env = replace(environment(self.file), writes_paused=engine.context.env.writes_paused)
+                self._engine = engine.open(self.file.writer(self.meter.timing), env, engine.context.key)
+
+        def reopen_reader() -> None:
+            self._reader.close()
+            self._reader = self.file.reader()
+
+        assert self._writer is not None
+        await asyncio.wrap_future(self._writer.submit(lambda: reopen(self.engine)))
+        await asyncio.wrap_future(self._readers.submit(reopen_reader))
 
     async def close(self) -> None:
         """Finish queued jobs and close both connections."""

@@ -1,20 +1,26 @@
-"""Result types of `adopt` and `release`."""
+"""Result types of the operations on adopted files."""
 
 from __future__ import annotations
 
-from meshnode.api.views.common import View
+from msgspec import Struct
 
 
-class AdoptedView(View, frozen=True, kw_only=True):
-    """The database and tables that were adopted."""
+class AdoptedView(Struct, frozen=True, kw_only=True):
+    """The database and tables that were adopted, or that a dry run would adopt."""
 
     database: str
     tables: list[str]
     signed: int  # events created from existing rows
-    readable_by_others: bool = False  # other local users can read the file, including the node's data
+    readable_by_others: bool = False  # other local users can read the file
+    local: dict[str, str] = {}  # tables that do not sync, with reasons
+    changes: list[str] = []  # what adoption changes in the file
+    backup: str = ""  # the copy that was made first
+    waiting: str = ""  # why the file does not sync yet
+    warnings: list[str] = []
+    dry_run: bool = False
 
 
-class ReleasedView(View, frozen=True, kw_only=True):
+class ReleasedView(Struct, frozen=True, kw_only=True):
     """The database and tables that were released."""
 
     database: str

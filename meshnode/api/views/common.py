@@ -118,6 +118,21 @@ class PeerView(View, frozen=True, kw_only=True):
     via: str = ""  # name of the member that relayed that report
 
 
+class AdoptedFileView(View, frozen=True, kw_only=True):
+    """An adopted database file. The counts stop at 10,000."""
+
+    database: str
+    schema: str = "main"
+    tables: list[str] = []
+    local: dict[str, str] = {}  # tables that do not sync, with reasons
+    unsigned: int = 0  # captured rows that are not events yet
+    pending: int = 0  # changed rows that are not in the file yet
+    problem: str = ""  # why the file is not current
+    phase: str = ""  # during adoption: "copying" (bytes), "reading" or "signing" (rows)
+    done: int = 0
+    total: int = 0
+
+
 class Status(View, frozen=True, kw_only=True):
     """A snapshot of a node's state."""
 
@@ -146,6 +161,7 @@ class Status(View, frozen=True, kw_only=True):
     held: int = 0
     waiting: dict[str, int] = {}  # held events per missing table
     unusable: dict[str, str] = {}  # registered tables that cannot sync, with reasons (profile §5)
+    files: list[AdoptedFileView] = []  # adopted databases
     open_invites: int = 0
     expired_invites: int = 0  # expired unused; removed when the next invite is created
     asking: list[CandidateView] = []  # devices awaiting approval to join

@@ -33,6 +33,8 @@ class ConflictView(View, frozen=True, kw_only=True):
     reason: str = ""  # why it was closed
     recorded_ms: int
     change: int  # position from which a subscriber resumes
+    kind: str = "write"  # in an adopted file also: value, unique, id, duplicate, orphan, incomplete or invalid
+    detail: str = ""  # for those, why the file does not show a row
 
     @property
     def value(self) -> Value:
@@ -50,3 +52,4 @@ class ConflictReceipt(View, frozen=True, kw_only=True):
     preferred: str | None = None  # the site whose value was chosen
     event: str | None = None  # the event that restored the value; null if it was already current
     shown: str
+    kind: str = "write"

@@ -69,6 +69,7 @@ class Batch:
         peer: bytes | None,
         whole: StreamCompleteness | None = None,
         captured: bool = False,  # the events come from an adopted file, which needs no changeset to show them
+        states_only: bool = False,  # the tables already have these values
     ) -> None:
         author = (context.site if peer is None else peer) if author_stream else None
         self._context = context
@@ -77,7 +78,9 @@ class Batch:
         self._watermarks = WatermarkTracker(context, tx, whole or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = bool(tx.adopted) and not captured
-        self.rows = Materializer(context, tx, detector=ConflictDetector(context, tx, local=peer is None))
+        self.rows = Materializer(
+            context, tx, states_only=states_only, detector=ConflictDetector(context, tx, local=peer is None)
+        )
         self._log: list[event_log.LogRow] = []
         self._held: Counter[tuple[int, int]] = Counter()
         self._held_bytes: Counter[tuple[int, int]] = Counter()

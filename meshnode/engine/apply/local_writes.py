@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, pairwise
-from typing import Final
 
 import msgspec
 
@@ -14,12 +13,11 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.limits import BATCH_EVENTS
-from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
-from meshnode.model.hlc import Hlc
-from meshnode.store.tables.token_keys import birth_token, complete_key
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
+from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
 from meshnode.model.formatting import key_text, quoted
+from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
@@ -27,6 +25,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.token_keys import birth_token, complete_key
 
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
@@ -40,9 +39,7 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     columns: Mapping[str, Scalar] | None
 
 
-def write_changes(
-    context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False
-) -> list[Event]:
+def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False) -> list[Event]:
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
 
     With `changeset`, adopted files show the events together or not at all.

@@ -22,7 +22,6 @@ from meshnode.model.tokens import without_internal
 from meshnode.store.log import changes, notices
 from meshnode.store.log import held as waiting
 from meshnode.store.log.changes import RowChange
-from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
@@ -46,12 +45,14 @@ class Materializer:
         tx: Tx,
         *,
         replay: bool = False,
+        states_only: bool = False,
         detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
         self._tx = tx
         self._detector = detector
         self._replay = replay  # a replay: ignored columns have already been counted
+        self._states_only = states_only  # the tables already have these values
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str]] = Counter()
         self._changes: list[changes.ChangeRow] = []
@@ -91,7 +92,7 @@ class Materializer:
                 writes.append(write)
                 if before and write.shown and fold.changed:
                     seen_before.append((write, before))
-        old = self._old_values(destination, seen_before)
+        old = {} if self._states_only else self._old_values(destination, seen_before)
         self._write_rows(destination, writes)
         self._note_changes(entry, destination, writes, events, old)
 
@@ -125,7 +126,8 @@ class Materializer:
 
     def _write_rows(self, destination: ReplicatedTable, writes: Sequence[RowWrite]) -> None:
         context = self._context
-        TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
+        if not self._states_only:
+            TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
         row_states.save(
             self._tx, [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes]
         )

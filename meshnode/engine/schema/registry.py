@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -48,13 +48,7 @@ class TableSpec:
         return TableEntry(self.schema, self.name, None).text
 
 
-def register(
-    context: Context,
-    tx: Tx,
-    spec: TableSpec,
-    *,
-    linked: Collection[bytes] = NO_PEERS
-) -> ReplicatedTable:
+def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
     """Register a table and apply its held events. Raises RegistrationError if it cannot be replicated.
 
     `linked` is passed to `set_class`.

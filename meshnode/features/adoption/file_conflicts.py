@@ -89,7 +89,9 @@ def set_problem(
     elif _encode(before.detail) != _encode(detail):
         _save(tx, conflict_id, row, before.status, active, before.recorded_ms, detail)
     else:
-        tx.execute("UPDATE meshnode_file_conflicts SET active = ?1 WHERE id = ?2 AND active <> ?1", (active, conflict_id))
+        tx.execute(
+            "UPDATE meshnode_file_conflicts SET active = ?1 WHERE id = ?2 AND active <> ?1", (active, conflict_id)
+        )
 
 
 def set_status(tx: Tx, conflict_id: bytes, status: Status) -> None:
@@ -154,7 +156,9 @@ def _select(tx: Tx, where: str, *values: Any) -> list[FileConflict]:
     rows = tx.execute(f"SELECT * FROM meshnode_file_conflicts WHERE {where}", values).fetchall()  # noqa: S608
     try:
         return [
-            FileConflict(each, (no, key), Status(status), bool(active), change, ms, msgspec.msgpack.decode(detail, type=Detail))
+            FileConflict(
+                each, (no, key), Status(status), bool(active), change, ms, msgspec.msgpack.decode(detail, type=Detail)
+            )
             for each, no, key, status, active, change, ms, detail in rows
         ]
     except (msgspec.DecodeError, ValueError, TypeError) as error:

@@ -18,7 +18,7 @@ from meshnode.runtime.storage import CLOSED_MESSAGE
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.file_watch import DatabaseWatch
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import run_in_thread_shielded
+from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 T = TypeVar("T")
 
@@ -48,7 +48,7 @@ class LoopHost:
             return await asyncio.shield(running)
         except asyncio.CancelledError:
             self._cancelled = True
-            await asyncio.gather(running, return_exceptions=True)
+            await cancel_and_wait(running)
             raise
 
     def transact(self, job: Callable[[Context, Tx], T]) -> T:
@@ -69,7 +69,9 @@ class LoopHost:
         return self._call(caught_up)
 
     def progress(self, phase: str, done: int, total: int | None) -> None:
-        self.phase, self.done, self.total = (phase, self.done + done, self.total) if total is None else (phase, done, total)
+        self.phase, self.done, self.total = (
+            (phase, self.done + done, self.total) if total is None else (phase, done, total)
+        )
 
     def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         if self._cancelled or self._loop.is_closed():

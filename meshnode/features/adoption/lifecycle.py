@@ -10,7 +10,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from meshnode.api.views.common import parse_table, table_text
+from meshnode.api.views.common import parse_table
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
 from meshnode.features.adoption.file import app_file, schema, setup
@@ -19,11 +19,12 @@ from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.session import Host
 from meshnode.features.adoption.sync import bindings
+from meshnode.home.config import Config
 from meshnode.home.database_file import create_private, is_encrypted
-from meshnode.home.default_path import CONFIG
-from meshnode.model.tokens import plain_name
+from meshnode.home.directory import Home
 from meshnode.limits import ID_BLOCK
 from meshnode.model.formatting import pluralize
+from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
@@ -70,6 +71,12 @@ def check_adoptable(path: Path) -> None:
         )
 
 
+def has_table(path: Path, name: str) -> bool:
+    """Return whether a file has a table."""
+    with app_file.open_file(path, _BUSY_S) as db:
+        return app_file.has_table(db, name)
+
+
 def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request, *, is_store: bool) -> Proposal:
     """Work out what to sync, changing nothing. Raises RegistrationError if a table that was named cannot.
 
@@ -93,9 +100,13 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     )
 
     def job(context: Context, tx: Tx) -> Proposal:
-        if store_mesh is not None and (store_mesh != context.mesh_id or (path.parent / CONFIG).exists()) and not known:
+        if (
+            store_mesh is not None
+            and (store_mesh != context.mesh_id or Home(path.parent, Config()).founded)
+            and not known
+        ):
             raise StoreError(f"the database {path} belongs to another node: release it there first")
-        primary = options.primary or not any(each.options.primary for each in adopted_files.read_all(tx))
+        primary = options.primary or (options.schema == "main" and adopted_files.primary(tx) is None)
         if not is_store:
             _check_clashes(context, tx, active and active.no, options, tables, local if primary and not active else {})
         entries = {table.name: bindings.choose_entry(context, tx, options, table) for table in tables}
@@ -186,7 +197,9 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
     )
 
 
-def _select(db: sqlite3.Connection, options: FileOptions, request: Request, local_before: Mapping[str, str]) -> tuple[list[AppTable], dict[str, str]]:
+def _select(
+    db: sqlite3.Connection, options: FileOptions, request: Request, local_before: Mapping[str, str]
+) -> tuple[list[AppTable], dict[str, str]]:
     """Return the tables to sync, and why each of the others stays local."""
     found = schema.application_tables(db)
     names = {name for name in found if isinstance(name, str)}
@@ -199,10 +212,14 @@ def _select(db: sqlite3.Connection, options: FileOptions, request: Request, loca
         elif fold(name) in schema.LEDGERS:
             local[name] = schema.LEDGER
     tables, reasons = schema.describe(db, {*names, *request.tables} - local.keys(), options.references)
-    if refused := [f"table {name!r}: {reason}" for name, reason in reasons.items() if name in request.tables or not tables]:
+    if refused := [
+        f"table {name!r}: {reason}" for name, reason in reasons.items() if name in request.tables or not tables
+    ]:
         raise RegistrationError("nothing was adopted; " + "; ".join(refused))
     if not tables:
-        raise NotFoundError("the file has no tables to adopt" + "".join(f"; {name}: {why}" for name, why in local.items()))
+        raise NotFoundError(
+            "the file has no tables to adopt" + "".join(f"; {name}: {why}" for name, why in local.items())
+        )
     return tables, dict(sorted({**local, **reasons}.items()))
 
 
@@ -211,17 +228,30 @@ def _check_references(tables: Sequence[AppTable], references: Mapping[str, str])
     parents = {table.name for table in tables if len(table.key) == 1}
     for column, parent in references.items():
         if column not in columns or (parent and parent not in parents):
-            raise UsageError(f"invalid reference {column}={parent}: name a synced TABLE.COLUMN, and a synced table with a one-column key")
+            raise UsageError(
+                f"invalid reference {column}={parent}: both tables must sync, and the parent needs a one-column key"
+            )
 
 
-def _check_clashes(context: Context, tx: Tx, file_no: int | None, options: FileOptions, tables: Sequence[AppTable], local: Mapping[str, str]) -> None:
+def _check_clashes(
+    context: Context,
+    tx: Tx,
+    file_no: int | None,
+    options: FileOptions,
+    tables: Sequence[AppTable],
+    local: Mapping[str, str],
+) -> None:
     clashes = {table.name: bindings.clash(context, tx, file_no, options, table) for table in tables}
     for name in local:  # the primary file would show the node's table under that name
         entry = context.tables.entry(tx, "main", name)
         if entry.registered and entry.no not in context.adopted:
-            raise RegistrationError(f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one")
+            raise RegistrationError(
+                f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one"
+            )
     if found := [f"table {name!r}: {why}" for name, why in clashes.items() if why]:
-        raise RegistrationError(f"nothing was adopted; {'; '.join(found)}. Give this file a name of its own with `--schema NAME`, on every device")
+        raise RegistrationError(
+            f"nothing was adopted; {'; '.join(found)}. Use `--schema NAME` for this file, on every device"
+        )
 
 
 def _old_store_mesh(db: sqlite3.Connection, path: Path) -> bytes | None:

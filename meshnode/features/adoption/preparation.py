@@ -7,7 +7,6 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from meshnode.engine.delivery.policy import PolicyChange
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move
 from meshnode.features.adoption.file import app_file, id_blocks, schema, setup, writer
@@ -36,19 +35,21 @@ class Preparation:
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
         """Leave the file with its triggers and an expected position. Raises FileChangedError."""
         session = self._session
-        definitions = session.update(self._include_added_tables)
         with app_file.transaction(db):
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
+            present = {fold(name) for _, name in catalog if isinstance(name, str)}
+            missing = session.update(lambda workspace, _state: self._include_added_tables(workspace, present))
             if session.state.planned is not None:
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
             expected = session.is_expected(db)
-            missing = [sql for name, sql in definitions.items() if not app_file.has_table(db, name)]
             if expected and not missing and self._prepared == (catalog, session.options):
                 return
             self._prepared = None
             tables, local = schema.describe(db, session.options.tables, session.options.references)
-            others = {str(name): NOT_ADOPTED for name in schema.application_tables(db) if name not in session.options.tables}
+            others = {
+                str(name): NOT_ADOPTED for name in schema.application_tables(db) if name not in session.options.tables
+            }
         if missing:
             with app_file.transaction(db, write=True):
                 for sql in missing:
@@ -63,7 +64,11 @@ class Preparation:
         if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db):
             self._prepared = (catalog, session.options)
             return
-        self._install(db, catalog, None if expected else Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else 0))
+        self._install(
+            db,
+            catalog,
+            None if expected else Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else 0),
+        )
         raise FileChangedError  # describe the tables again, as installed
 
     def has_caught_up(self, db: sqlite3.Connection) -> bool:
@@ -78,20 +83,29 @@ class Preparation:
         self._prepared = None  # the mesh may have turned out to use another key form
         raise FileChangedError
 
-    def _include_added_tables(self, workspace: Workspace, _state: FileState) -> dict[str, str]:
-        """Make the primary file show the tables of `table add`. Return the definitions of all that it shows."""
+    def _include_added_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
+        """Make the primary file show the tables of `table add`. Return the definitions of those that it lacks."""
         context, tx = workspace.context, workspace.tx
         file = self._session.read_file(tx)
         options = file.options
-        for entry in context.tables.registered(tx) if options.primary else ():
-            table = context.destination(tx, entry)
-            if entry.schema == "main" and entry.no not in context.adopted and table and not table.has_token and entry.name not in options.tables and not _is_chosen_elsewhere(workspace, file.no, entry.name):
-                lists = {name: [*getattr(options, name), entry.name] for name in ("tables", "own_numbers", "created")}
-                options = replace(options, **lists)
-        if options != file.options:
+        if not options.primary:
+            return []
+        taken = {
+            name for each in adopted_files.read_all(tx) if each.options.schema == "main" for name in each.options.tables
+        }
+        unbound = (each for each in context.tables.registered(tx) if each.no not in context.adopted)
+        if added := [
+            each.name for each in unbound if each.schema == "main" and each.name == each.text and each.name not in taken
+        ]:
+            options = replace(
+                options,
+                tables=[*options.tables, *added],
+                own_numbers=[*options.own_numbers, *added],
+                created=[*options.created, *(name for name in added if fold(name) not in present)],
+            )
             adopted_files.save(tx, file.path, options, file.state)
         sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
-        return {name: found for name in options.created for (found,) in tx.execute(sql, (name,))}
+        return [found for name in options.created if fold(name) not in present for (found,) in tx.execute(sql, (name,))]
 
     def _start_over(self, workspace: Workspace, state: FileState, catalog: Catalog, stamp: Stamp | None) -> None:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
@@ -111,8 +125,17 @@ class Preparation:
         def job(workspace: Workspace, state: FileState) -> list[BoundTable]:
             for name, reason in local.items():
                 if name in session.options.tables and state.local.get(name) != reason:
-                    workspace.context.record_notice(workspace.tx, "table-unusable", None, f"table {name!r} of {session.path} no longer syncs: {reason}", table=name)
-            state.local = {name: state.local.get(name, reason) if reason is NOT_ADOPTED else reason for name, reason in local.items()}
+                    workspace.context.record_notice(
+                        workspace.tx,
+                        "table-unusable",
+                        None,
+                        f"table {name!r} of {session.path} no longer syncs: {reason}",
+                        table=name,
+                    )
+            state.local = {
+                name: state.local.get(name, reason) if reason is NOT_ADOPTED else reason
+                for name, reason in local.items()
+            }
             return bindings.bind(workspace.context, workspace.tx, session.read_file(workspace.tx), tables, unwatched)
 
         session.tables = session.update(job)
@@ -140,10 +163,6 @@ class Preparation:
             if stamp is not None:
                 app_file.write_stamp(db, stamp)
             failed = writer.limit_triggers(db, tables)
-        self.warnings = [f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()]
-
-
-def _is_chosen_elsewhere(workspace: Workspace, file_no: int, name: str) -> bool:
-    """Return whether another file is about to bind a table."""
-    others = (file.options for file in adopted_files.read_all(workspace.tx) if file.no != file_no)
-    return any(options.schema == "main" and fold(name) in map(fold, options.tables) for options in others)
+        self.warnings = [
+            f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
+        ]

@@ -5,13 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import count, islice
+from itertools import count
 from typing import Final
 
 from meshnode.features.adoption.file import app_file, id_blocks
 from meshnode.features.adoption.file.app_file import FileRow
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings, limits
+from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capture import Capture
 from meshnode.features.adoption.sync.matching import Matcher
@@ -41,7 +41,7 @@ class FileReader:
         session.host.progress("reading", 0, rows)
         matched = [no for no, scan in scans.items() if scan is Scan.MATCH]
         if matched:
-            session.run(lambda workspace: [bindings.clear_base(workspace.tx, no) for no in matched])
+            session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched))
         noted = app_file.noted_tables(db, after)
         for table in session.tables:
             if table.no in matched:
@@ -84,7 +84,11 @@ class FileReader:
     def _match(self, table: BoundTable) -> None:
         session, db = self._session, self._db
         stamp = app_file.read_stamp(db)
-        largest = max(id_blocks.largest_id(db, table.app), session.run(session.largest_ids)[table.no]) if table.is_numbered else 0
+        largest = (
+            max(id_blocks.largest_id(db, table.app), session.run(session.largest_ids)[table.no])
+            if table.is_numbered
+            else 0
+        )
 
         def new_ids() -> Iterator[int]:
             session.check_references(table)

@@ -18,13 +18,15 @@ from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.visibility import Visibility
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Status
+from meshnode.model.event import Event
+from meshnode.store.log import event_log
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
 
-def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, prefer_first: bool) -> int:
-    """Make one side of a conflict current, and return the number of events that this took."""
+def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, prefer_first: bool) -> Event | None:
+    """Make one side of a conflict current. Return the last event that this took, if any."""
     detail, row = conflict.detail, conflict.row
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
     changes: list[LocalChange] = []
@@ -49,11 +51,15 @@ def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, p
     return sign_now(workspace, changes)
 
 
-def sign_now(workspace: Workspace, changes: list[LocalChange]) -> int:
-    """Sign changes as one changeset. Raises MembershipError if this device may not write."""
-    if changes and not may_write(workspace.context):
+def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:
+    """Sign changes as one changeset, and return its last event. Raises MembershipError if this device may not write."""
+    context = workspace.context
+    if not changes:
+        return None
+    if not may_write(context):
         raise MembershipError("this device may not write to the mesh now")
-    return write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes)) if changes else 0
+    write_captured(context, workspace.tx, ((workspace.now_ms, each) for each in changes))
+    return event_log.read_row(workspace.tx, context.next_position - 1)
 
 
 def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> list[LocalChange]:
@@ -66,7 +72,7 @@ def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> lis
         return [table.change(stored.values, None)] if stored.state.exists else []
     cells = {name: value for name, value in cells.items() if name in table.app.columns}
     if not stored.whole:
-        return repairs.restore_row(workspace, table, row[1], base and base.values, cells)
+        return repairs.restore_row(workspace, table, row[1], base.values if base else None, cells)
     changed = {name: cells[name] for name in differing(cells, stored.values, cells)}
     return [table.change(stored.values, part) for part in limits.payloads(changed, len(row[1])) if part]
 
@@ -75,7 +81,11 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> li
     """Show a hidden row instead of its rival, by making the rival's claim the later one. Neither row is lost."""
     detail, key = conflict.detail, conflict.detail.rival or b""
     rival = store_rows.load(workspace.tx, table, key)
-    cells = {} if rival is None else {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
+    cells = (
+        {}
+        if rival is None
+        else {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
+    )
     if rival is None:
         return []
     swapped = Detail(Hidden.UNIQUE, detail.second, detail.first, text=detail.text, rival=conflict.row[1])
@@ -85,7 +95,9 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> li
     return create_row(workspace, table, rival, rival.values, _cells(table, rival.values))  # their keys clash
 
 
-def _make_valid(workspace: Workspace, table: BoundTable, row: RowId, base: BaseRow, *, prefer_first: bool) -> list[LocalChange]:
+def _make_valid(
+    workspace: Workspace, table: BoundTable, row: RowId, base: BaseRow, *, prefer_first: bool
+) -> list[LocalChange]:
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or not table.checks.problem({**stored.values, **base.kept}):
         pending_rows.add(workspace.tx, [row])  # the file rejected it; try again
@@ -116,11 +128,15 @@ def _restore_parents(workspace: Workspace, table: BoundTable, base: BaseRow) -> 
             seen.add((parents.no, key))
             parent = base_rows.get(workspace.tx, (parents.no, key))
             if not stored.whole:
-                restored = repairs.restore_row(workspace, parents, key, parent and parent.values)
+                restored = repairs.restore_row(workspace, parents, key, parent.values if parent else None)
                 changes += restored
-                parent = BaseRow({**stored.values, **{k: v for each in restored for k, v in (each.columns or {}).items()}})
+                parent = BaseRow(
+                    {**stored.values, **{k: v for each in restored for k, v in (each.columns or {}).items()}}
+                )
             elif parent is not None and parent.hidden is not Hidden.ORPHAN:
-                raise UsageError(f"the row that this one refers to in {parents.text!r} is hidden: resolve its conflict first")
+                raise UsageError(
+                    f"the row that this one refers to in {parents.text!r} is hidden: resolve its conflict first"
+                )
             todo += [(parents, parent)] if parent is not None else []
     return changes
 
@@ -152,13 +168,19 @@ def _move(workspace: Workspace, table: BoundTable, base: BaseRow, changed: Value
         yield from _move(workspace, *each)
 
 
-def _children(workspace: Workspace, table: BoundTable, parent: BaseRow) -> Iterator[tuple[BoundTable, Reference, BaseRow]]:
+def _children(
+    workspace: Workspace, table: BoundTable, parent: BaseRow
+) -> Iterator[tuple[BoundTable, Reference, BaseRow]]:
     claim = table.app.uniques[0].claim(table.app.key_of(parent.values)) or b""
     for _, row in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
         child_table, child = workspace.tables.get(row[0]), base_rows.get(workspace.tx, row)
-        for reference in child_table.app.references if child_table and child else ():
-            assert child_table is not None and child is not None
-            refers = workspace.parent_table(reference) is table and reference.target.claim(reference.wanted(child.values)) == claim
+        if child_table is None or child is None:
+            continue
+        for reference in child_table.app.references:
+            refers = (
+                workspace.parent_table(reference) is table
+                and reference.target.claim(reference.wanted(child.values)) == claim
+            )
             if refers and references.decode(reference, child.values) == workspace.token_of(reference, parent):
                 yield child_table, reference, child
 

@@ -14,31 +14,31 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from meshnode.api.views.adoption import AdoptedFileView, AdoptedView, ReleasedView
-from meshnode.api.views.common import parse_class, parse_table, table_text
+from meshnode.api.views.adoption import AdoptedView, ReleasedView
+from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table, table_text
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
 from meshnode.features.adoption import lifecycle, status, store_move
 from meshnode.features.adoption.follower import Follower, LoopHost
-from meshnode.features.adoption.lifecycle import Proposal, Request
+from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
-from meshnode.model.tokens import token_name
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing
 from meshnode.util.paths import path_of
+from meshnode.util.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
 BACKUPS: Final = "before-adopt"  # the folder in the home
-FLUSH_S: Final = 5.0
 _ANSWERS: Final = {"copy": Existing.COPY, "merge": Existing.MERGE}
 
 
@@ -134,6 +134,7 @@ class AdoptionService:
 
     async def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
         """Adopt tables of the file that the application knows as the node's database."""
+        self._runtime.check_open()
         path = await self.primary_path() or self._runtime.storage.file.path
         view = await self.adopt_file(path, tables=tables, own_numbers=own_numbers, table_class=table_class)
         return [table_text(*parse_table(name)) for name in tables] or view.tables
@@ -142,8 +143,16 @@ class AdoptionService:
 
     async def primary_path(self) -> Path | None:
         """Return the adopted file that stands for the node's database, or None."""
-        file = await self._runtime.storage.read(adopted_files.primary)
+        file = await self._runtime.storage.read(adopted_files.primary) if self._followers else None
         return None if file is None else self._runtime.home.path / file.path
+
+    async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
+        """Adopt a table that the application created in the primary file, and return whether it is there."""
+        path = await self.primary_path()
+        if path is None or not await asyncio.to_thread(lifecycle.has_table, path, table):
+            return False
+        await self.adopt_file(path, tables=[table], own_numbers=own_numbers, table_class=table_class)
+        return True
 
     async def start(self) -> None:
         """Sign what was written while the node was stopped, before the clock observes a peer's events."""
@@ -161,15 +170,13 @@ class AdoptionService:
 
     async def follow(self) -> None:
         """Keep every adopted file current until cancelled."""
-        self._tasks = tasks = {}
+        self._tasks = tasks = dict[int, asyncio.Task[None]]()
         try:
             await self._refresh()
             await asyncio.Event().wait()
         finally:
             self._tasks = None
-            for task in tasks.values():
-                task.cancel()
-            await asyncio.gather(*tasks.values(), return_exceptions=True)
+            await cancel_and_wait(*tasks.values())
 
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T]) -> T:
         """Run a job on the base of the file that shows a table, between two rounds, and check out its writes."""
@@ -212,7 +219,9 @@ class AdoptionService:
         step = await follower.settle(math.inf)
         if step.is_error:
             raise StoreError(f"{path} is adopted, but cannot sync yet: {step.problem}")
-        return replace(view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=follower.copy.warnings)
+        return replace(
+            view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=follower.copy.warnings
+        )
 
     async def _record(self, path: Path, request: Request, wanted: TableClass | None) -> Follower:
         """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""
@@ -250,6 +259,7 @@ class AdoptionService:
     # --- Followers
 
     async def _refresh(self) -> None:
+        self._runtime.files = self
         for file in await self._runtime.storage.read(adopted_files.read_all):
             follower = self._follower(file)
             if self._tasks is not None and file.no not in self._tasks:
@@ -257,14 +267,15 @@ class AdoptionService:
 
     def _follower(self, file: AdoptedFile) -> Follower:
         if file.no not in self._followers:
-            self._followers[file.no] = Follower(self._runtime, file.no, self._runtime.home.path / file.path, self._host())
+            self._followers[file.no] = Follower(
+                self._runtime, file.no, self._runtime.home.path / file.path, self._host()
+            )
         return self._followers[file.no]
 
     async def _stop_following(self, file_no: int) -> None:
         follower = self._followers.pop(file_no, None)
-        if self._tasks is not None and (task := self._tasks.pop(file_no, None)) is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        if self._tasks is not None:
+            await cancel_and_wait(self._tasks.pop(file_no, None))
         if follower is not None:
             await follower.close()
 

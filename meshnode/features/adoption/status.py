@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from meshnode.api.views.adoption import AdoptedFileView
+from meshnode.api.views.common import AdoptedFileView
 from meshnode.errors import MeshError
 from meshnode.features.adoption.file import app_file
 from meshnode.store.sqlite.database import Tx
@@ -53,6 +53,8 @@ def _uncaptured(path: Path, file: AdoptedFile) -> str:
             stamp = app_file.read_stamp(db)
             if stamp is None or stamp.position != file.state.position:
                 return "the file was restored or replaced, and is not compared with the mesh yet: run the node"
-            return "" if app_file.last_note(db) == file.state.note else "some SQL writes are not signed yet: run the node"
+            return (
+                "" if app_file.last_note(db) == file.state.note else "some SQL writes are not signed yet: run the node"
+            )
     except MeshError as error:
         return str(error)

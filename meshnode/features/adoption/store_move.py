@@ -9,9 +9,10 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
+from pathlib import Path
 from typing import Final
 
-from meshnode.features.adoption.file import app_file, setup
+from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.sync.bindings import create_store_table, store_type
 from meshnode.home.database_file import DatabaseFile, create_private
@@ -33,7 +34,7 @@ _PAGE_ROWS: Final = 1024
 
 def move_store_out(home: Home) -> None:
     """Give the store a file of its own. The home must be locked, and no node may be writing."""
-    old, setting = home.database_path, home.config.database or DATABASE
+    old, setting = home.database_path, str(Path(home.config.database or DATABASE).expanduser())
     name = _OTHER_DATABASE if old.resolve() == (home.path / DATABASE).resolve() else DATABASE
     for leftover in database_files(home.path / name):
         leftover.unlink(missing_ok=True)
@@ -61,7 +62,9 @@ def remove_old_store(db: sqlite3.Connection, tables: Sequence[AppTable], state: 
     if state.existing is Existing.CURRENT:
         for table in tables:
             key = ", ".join(f"k{at}" for at in range(len(table.key)))
-            if db.execute("SELECT 1 FROM pragma_table_info('meshnode_captured') WHERE name = ?", (f"k{len(table.key) - 1}",)).fetchall():
+            if db.execute(
+                "SELECT 1 FROM pragma_table_info('meshnode_captured') WHERE name = ?", (f"k{len(table.key) - 1}",)
+            ).fetchall():
                 db.execute(
                     f"INSERT INTO meshnode_notes (tbl, kind, at, {key})"  # noqa: S608
                     f" SELECT ?, CASE WHEN gone THEN ? ELSE ? END, julianday(? / 1000.0, 'unixepoch'), {key}"
@@ -74,9 +77,11 @@ def remove_old_store(db: sqlite3.Connection, tables: Sequence[AppTable], state: 
 
 
 def _copy_store(source: Tx, tx: Tx) -> None:
-    objects = source.execute("SELECT type, name, tbl_name, sql FROM sqlite_master WHERE sql NOT NULL ORDER BY type <> 'table'")
+    objects = source.execute(
+        "SELECT type, name, tbl_name, sql FROM sqlite_master WHERE sql NOT NULL ORDER BY type <> 'table'"
+    )
     for kind, name, table, sql in objects.fetchall():
-        if table in migrations.OWN and not setup.is_capture_trigger(name):
+        if table in migrations.OWN and not adopted_files.is_capture_trigger(name):
             tx.execute(sql)
             if kind == "table" and name not in ("meshnode_adopted", "meshnode_captured"):
                 rows = source.execute(f"SELECT * FROM {name}")  # noqa: S608
@@ -93,15 +98,20 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable) -> None:
         {name: store_type(column) for name, column in table.columns.items()},
     )
     names = [*key_names, *table.columns]
-    select = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {' AND '.join(f'{quote(name)} = ?' for name in key_names)}"  # noqa: S608
+    where = " AND ".join(f"{quote(name)} = ?" for name in key_names)
+    select = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {where}"  # noqa: S608
     insert = f"INSERT INTO {table.quoted} ({', '.join(map(quote, names))}) VALUES ({', '.join('?' * len(names))})"  # noqa: S608
     after = b""
     while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
         for key_bytes, state, withheld in page:
             key = queries.key_of(key_bytes)
             if state.exists and withheld is None and table.resolves(key):
-                in_file = dict(zip(names, source.execute(select, [key[name] for name in key_names]).fetchone() or (), strict=False))
-                values = {name: in_file.get(name) for name in state.columns} | lookup_values(tx, sites, state.columns) | key
+                in_file = dict(
+                    zip(names, source.execute(select, [key[name] for name in key_names]).fetchone() or (), strict=False)
+                )
+                values = (
+                    {name: in_file.get(name) for name in state.columns} | lookup_values(tx, sites, state.columns) | key
+                )
                 tx.execute(insert, [values.get(name) for name in names])
         after = page[-1][0]
 
@@ -112,6 +122,8 @@ def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable
     options = FileOptions(tables=names, own_numbers=names, journal_mode=journal, primary=True)
     scanning = source.execute("SELECT 1 FROM meshnode_adopted WHERE looked NOT NULL").fetchone() is not None
     modified_ms = meta.read(tx, CAPTURED_BEFORE) or wall_ms()
-    adopted_files.save(tx, path, options, FileState(existing=Existing.CURRENT, awaits_peer=scanning, modified_ms=modified_ms))
+    adopted_files.save(
+        tx, path, options, FileState(existing=Existing.CURRENT, awaits_peer=scanning, modified_ms=modified_ms)
+    )
     for name in (OLD_JOURNAL, CAPTURED_BEFORE):
         meta.remove(tx, name)

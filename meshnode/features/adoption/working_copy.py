@@ -7,7 +7,7 @@ the other way round, so a locked file cannot hold up replication.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -67,7 +67,7 @@ class WorkingCopy:
         return self._preparation.warnings
 
     def step(self) -> Step:
-        """Do a bounded amount of work. The file is closed afterwards, so that the application can lock or replace it."""
+        """Do a bounded amount of work. The file is closed afterwards, so the application can lock or replace it."""
         try:
             with app_file.open_file(self._path) as db:
                 step = self._step(db)
@@ -89,7 +89,9 @@ class WorkingCopy:
             if session.state.awaits_peer and session.is_matching and not self._preparation.has_caught_up(db):
                 return Step(problem=AWAITS_PEER, retry=True)
             captured = self._capture(db)
-            overflowed = captured and any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered)
+            overflowed = captured and any(
+                id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered
+            )
         if self._sign():
             return Step(more=True)
         plan = self._check_out(db, force=overflowed or self._notes_are_due())

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
+from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.incarnation import resume
+from meshnode.engine.members.membership import load_membership
 from meshnode.features.integrity.clock_stride import start_stride
 from meshnode.model.site import SiteKey
-from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database
+from meshnode.store.tables import adopted_files
 
 
 def resume_from_backup(database: Database, env: Environment, key: SiteKey, incarnation: bytes, created_ms: int) -> None:
@@ -21,8 +22,8 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
     with database.transaction() as tx:
         start_stride(tx, env)
         tx.execute("DELETE FROM meshnode_invites")  # they may have been used or withdrawn since
-    # SQL writes that the backup caught unsigned get its date. With today's they would beat every edit made since.
-    engine = Engine.open(database, replace(env, wall_ms=lambda: min(created_ms or now_ms, now_ms)), key)
-    while engine.sign_captured():
-        pass
-    resume(engine.context, incarnation)
+        migrations.migrate(tx)
+        if adopted_files.has_old_adoption(tx):
+            # SQL writes that the backup caught unsigned get its date. With today's they would beat every later edit.
+            meta.write(tx, adopted_files.CAPTURED_BEFORE, min(created_ms or now_ms, now_ms))
+    resume(Context(database, env, key, load_membership), incarnation)

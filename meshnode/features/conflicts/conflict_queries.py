@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from operator import attrgetter
 from typing import Any, Final
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
@@ -12,6 +13,8 @@ from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file_conflicts import FileConflict, Version
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.rows import RowState
@@ -20,12 +23,15 @@ from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
+from meshnode.model.tokens import without_internal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log.value_lookup import lookup_side, lookup_values
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import row_states
+from meshnode.store.tables.pending_rows import RowId
 
 _PAGE: Final = 64  # read at a time for one subscriber
 
@@ -47,7 +53,11 @@ class ConflictQueries:
                 if number is None:
                     raise NotFoundError(f"no table named {quoted(table)}")
             page = conflict_store.page(tx, table_no=number, everything=everything, limit=most)
-            return _views(tx, self._runtime.membership(tx), page)
+            in_files = file_conflicts.page(tx, table_no=number, everything=everything, limit=most)
+            both: list[Conflict | FileConflict] = [*page, *in_files]
+            if in_files:
+                both.sort(key=lambda each: each.recorded_ms, reverse=True)
+            return _views(tx, self._runtime.membership(tx), both[:most])
 
         return await self._runtime.storage.read(read)
 
@@ -61,7 +71,11 @@ class ConflictQueries:
             changed = self._runtime.storage.changed.listen()
 
             def read(tx: Tx, after: int = after) -> list[ConflictView]:
-                return _views(tx, self._runtime.membership(tx), conflict_store.changed_after(tx, after, _PAGE))
+                both: list[Conflict | FileConflict] = [
+                    *conflict_store.changed_after(tx, after, _PAGE),
+                    *file_conflicts.changed_after(tx, after, _PAGE),
+                ]
+                return _views(tx, self._runtime.membership(tx), sorted(both, key=attrgetter("change"))[:_PAGE])
 
             page = await self._runtime.storage.read(read)
             for each in _complete_prefix(page):
@@ -71,10 +85,15 @@ class ConflictQueries:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
 
-def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[ConflictView]:
+def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict]) -> list[ConflictView]:
     names = {each.site: each.name for each in named_sites(tx, membership.members())} if found else {}
     sites, tables, budget = SiteNumbers(), TableNumbers(), _SizeBudget()
-    return [_view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, budget) for each in found]
+    return [
+        _view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, budget)
+        if isinstance(each, Conflict)
+        else _file_view(tx, each, names, tables.numbered(tx, each.row[0]).text, budget)
+        for each in found
+    ]
 
 
 def _complete_prefix(page: list[ConflictView]) -> list[ConflictView]:
@@ -113,11 +132,11 @@ def _view(
     (ours, left_out), (theirs, also) = (
         _load_side(tx, sites, each, found, budget) for each in (found.ours, found.theirs)
     )
-    shown, other = visible_side(tx, sites, found, ours, theirs)
+    shown, other = visible_side(tx, sites, (found.table_no, found.key_bytes), found.column, ours, theirs)
     return ConflictView(
         id=found.id.hex(),
         table=table,
-        key=key,
+        key=without_internal(key),
         column=found.column,
         ours=_side(ours, names, left_out=left_out),
         theirs=_side(theirs, names, left_out=also),
@@ -129,6 +148,48 @@ def _view(
         recorded_ms=found.recorded_ms,
         change=found.change,
     )
+
+
+def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str, budget: _SizeBudget) -> ConflictView:
+    key: Any = cbor.decode_untrusted(found.row[1]) if budget.reserve(found.row[1]) else {}
+    ours, theirs = (
+        _side(Side(each.rank, each.value), names, left_out=False)
+        if budget.reserve(each.value)
+        else _side(Side(each.rank, None), names, left_out=True)
+        for each in file_sides(tx, found)
+    )
+    shown, other = file_visible_side(tx, found)
+    return ConflictView(
+        id=found.id.hex(),
+        table=table,
+        key=without_internal(key),
+        column=found.detail.column,
+        ours=ours,
+        theirs=theirs,
+        shown=shown,
+        other=other if budget.reserve(other) else None,
+        certainty="certain",
+        status=found.status.value,
+        recorded_ms=found.recorded_ms,
+        change=found.change,
+        kind=found.detail.kind,
+        detail=found.detail.text if found.active else "",
+    )
+
+
+def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
+    """Return our side and theirs. If this device wrote neither, the hidden row comes first."""
+    first, second = found.detail.first, found.detail.second
+    return (second, first) if second.site == meta.read_bytes(tx, meta.SITE) != first.site else (first, second)
+
+
+def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
+    """Do what `visible_side` does, for a conflict in an adopted file."""
+    ours, theirs = file_sides(tx, found)
+    if found.detail.kind != file_conflicts.VALUE:
+        return "ours" if (ours is found.detail.second) is found.active else "theirs", None
+    sides = Side(ours.rank, ours.value), Side(theirs.rank, theirs.value)
+    return visible_side(tx, SiteNumbers(), found.row, found.detail.column, *sides)
 
 
 def _load_side(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, budget: _SizeBudget) -> tuple[Side, bool]:
@@ -143,7 +204,7 @@ def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
     return SideView(
         site=site_text(side.site),
         name=names.get(side.site, ""),
-        value=side.value,
+        value=without_internal(side.value) if isinstance(side.value, dict) else side.value,
         hlc=hlc_of_rank(side.rank)[:],
         event=side.event_id.hex(),
         kept=side.kept or left_out,
@@ -151,24 +212,26 @@ def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
     )
 
 
-def visible_side(tx: Tx, sites: SiteNumbers, conflict: Conflict, ours: Side, theirs: Side) -> tuple[str, Any]:
+def visible_side(
+    tx: Tx, sites: SiteNumbers, row: RowId, column: str | None, ours: Side, theirs: Side
+) -> tuple[str, Any]:
     """Return which side the table shows now: `ours`, `theirs`, or `neither` together with the current value.
 
     A later write of an equal value counts as that side.
     """
-    stored = row_states.load(tx, conflict.table_no, [conflict.key_bytes]).get(conflict.key_bytes)
+    stored = row_states.load(tx, row[0], [row[1]]).get(row[1])
     state = RowState() if stored is None else stored[0]
-    if conflict.column is None:
+    if column is None:
         who = "ours" if ours.is_write is state.exists else "theirs" if theirs.is_write is state.exists else "neither"
         return who, None
-    winner = state.columns.get(conflict.column)
+    winner = state.columns.get(column)
     if winner is None:
         return "neither", None
     for name, side in (("ours", ours), ("theirs", theirs)):
         if side.rank == winner:
             return name, None
-    value = lookup_values(tx, sites, {conflict.column: winner})
+    value = lookup_values(tx, sites, {column: winner})
     for name, side in (("ours", ours), ("theirs", theirs)):
-        if side.kept and conflict.column in value and same_value(value[conflict.column], side.value):
+        if side.kept and column in value and same_value(value[column], side.value):
             return name, None
-    return "neither", value.get(conflict.column)
+    return "neither", value.get(column)

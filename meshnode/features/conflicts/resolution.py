@@ -37,17 +37,36 @@ def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
     """Make this site's value current and mark the conflict as resolved."""
 
     def work(tx: Tx) -> Resolved:
-        conflict = _unfinished(tx, conflict_id)
-        side = _side_of(conflict, site)
-        preferred = lookup_side(tx, context.sites, side, conflict.column)
-        if not preferred.kept:
-            raise UsageError(f"the value from {short_text(site)} is no longer in the log: write the row directly")
+        conflict, preferred = preferred_side(context, tx, conflict_id, site)
         change = _change(context, tx, conflict, preferred)
         events = [] if change is None else write_changes(context, tx, [change])
-        conflict_store.resolve(tx, conflict.id, f"what {short_text(site)} wrote was preferred here")
+        mark_resolved(tx, conflict, site)
         return Resolved(conflict.id, events[0] if events else None)
 
     return context.transact(work)
+
+
+def preferred_side(context: Context, tx: Tx, conflict_id: bytes, site: bytes) -> tuple[Conflict, Side]:
+    """Return an unfinished conflict and this site's side of it, with its value."""
+    conflict = _unfinished(tx, conflict_id)
+    side = next((each for each in (conflict.ours, conflict.theirs) if each.site == site), None)
+    if side is None:
+        raise not_a_party(site, conflict.ours.site, conflict.theirs.site)
+    preferred = lookup_side(tx, context.sites, side, conflict.column)
+    if not preferred.kept:
+        raise UsageError(f"the value from {short_text(site)} is no longer in the log: write the row directly")
+    return conflict, preferred
+
+
+def mark_resolved(tx: Tx, conflict: Conflict, site: bytes) -> None:
+    """Close a conflict in this site's favor."""
+    conflict_store.resolve(tx, conflict.id, f"what {short_text(site)} wrote was preferred here")
+
+
+def not_a_party(site: bytes, one: bytes, other: bytes) -> UsageError:
+    """Return the error for preferring a site that wrote neither side."""
+    both = f"{short_text(one)} and {short_text(other)}"
+    return UsageError(f"site {short_text(site)} has no value in this conflict: it is between {both}")
 
 
 def acknowledge(context: Context, conflict_id: bytes) -> None:
@@ -65,14 +84,6 @@ def _unfinished(tx: Tx, conflict_id: bytes) -> Conflict:
     if not found.watched:
         raise UsageError(f"conflict {conflict_id.hex()} is already closed ({found.status.value}): {found.reason}")
     return found
-
-
-def _side_of(conflict: Conflict, site: bytes) -> Side:
-    for side in (conflict.ours, conflict.theirs):
-        if side.site == site:
-            return side
-    both = " and ".join(short_text(side.site) for side in (conflict.ours, conflict.theirs))
-    raise UsageError(f"site {short_text(site)} has no value in this conflict: it is between {both}")
 
 
 def _change(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> LocalChange | None:

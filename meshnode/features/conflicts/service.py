@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from meshnode.api.views.conflicts import ConflictReceipt
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.conflicts.conflict_queries import visible_side
-from meshnode.features.conflicts.resolution import acknowledge, resolve
+from meshnode.features.adoption import file_conflicts, resolution
+from meshnode.features.adoption.file_conflicts import FileConflict
+from meshnode.features.adoption.service import AdoptionService
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync.base_rows import Hidden
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.conflicts.conflict_queries import file_sides, file_visible_side, visible_side
+from meshnode.features.conflicts.resolution import acknowledge, mark_resolved, not_a_party, preferred_side, resolve
 from meshnode.model.conflict import ID_BYTES, Status
+from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
@@ -25,42 +34,78 @@ _ID_DIGITS: Final = 8  # shortest accepted ID prefix
 
 
 class ConflictService:
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, adoption: AdoptionService) -> None:
         self._runtime = runtime
+        self._adoption = adoption
 
     async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+        def find(context: Context, tx: Tx) -> tuple[Conflict | FileConflict, bytes, bool]:
+            found = _find_conflict(tx, conflict_id)
+            on_row = isinstance(found, Conflict) and found.column is None and found.table_no in context.adopted
+            return found, find_site(prefer, _sites(tx, context.membership, found)), on_row
 
-        def decide(engine: Engine) -> ConflictReceipt:
-            context = engine.context
-            with context.transaction() as tx:
-                found = _find_conflict(tx, conflict_id)
-                site = find_site(prefer, _sites(tx, context.membership, found))
-            done = resolve(context, found.id, site)
-            event = None if done.event is None else done.event.event_id.hex()
-            with context.transaction() as tx:
-                return _receipt(tx, found.id, site_text(site), event)
-
-        return await self._runtime.write(decide)
+        found, site, on_adopted_row = await self._runtime.storage.transact(find)
+        if isinstance(found, FileConflict):
+            event = await self._adoption.run_for_table(found.row[0], partial(_resolve_in_file, found.id, site))
+        elif on_adopted_row:
+            event = await self._adoption.run_for_table(found.table_no, partial(_resolve_adopted_row, found.id, site))
+        else:
+            event = (await self._runtime.write(lambda engine: resolve(engine.context, found.id, site))).event
+        event_id = None if event is None else event.event_id.hex()
+        return await self._runtime.storage.read(lambda tx: _receipt(tx, found.id, site_text(site), event_id))
 
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
-
         def decide(engine: Engine) -> ConflictReceipt:
             context = engine.context
             with context.transaction() as tx:
                 found = _find_conflict(tx, conflict_id)
-            acknowledge(context, found.id)
+                if isinstance(found, FileConflict):
+                    _check_open(found)
+                    file_conflicts.set_status(tx, found.id, Status.ACKNOWLEDGED)
+            if isinstance(found, Conflict):
+                acknowledge(context, found.id)
             with context.transaction() as tx:
                 return _receipt(tx, found.id, None, None)
 
         return await self._runtime.write(decide)
 
 
-def _find_conflict(tx: Tx, text: str) -> Conflict:
+def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, session: Session) -> Event | None:
+    found = _find_conflict(workspace.tx, conflict_id.hex())
+    assert isinstance(found, FileConflict)
+    _check_open(found)
+    first, second = found.detail.first.site, found.detail.second.site
+    if site not in (first, second):
+        raise not_a_party(site, first, second)
+    return resolution.resolve(workspace, found, session.blocks, prefer_first=site == first)
+
+
+def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
+    """Resolve a write against a delete. Preferring the write brings back the whole row, not only the written cells."""
+    conflict, preferred = preferred_side(workspace.context, workspace.tx, conflict_id, site)
+    cells = preferred.value if isinstance(preferred.value, dict) else None
+    event = resolution.sign_now(
+        workspace, resolution.write_version(workspace, (conflict.table_no, conflict.key_bytes), cells)
+    )
+    mark_resolved(workspace.tx, conflict, site)
+    return event
+
+
+def _check_open(found: FileConflict) -> None:
+    """A row that is still hidden can always be brought back, unless an equal row stands for it."""
+    if found.status is Status.RESOLVED and (not found.active or found.detail.kind == Hidden.DUPLICATE):
+        raise UsageError(f"conflict {found.id.hex()} is already closed")
+
+
+def _find_conflict(tx: Tx, text: str) -> Conflict | FileConflict:
     """Return the conflict with this ID or ID prefix."""
     wanted = text.lower()
     if not (_ID_DIGITS <= len(wanted) <= 2 * ID_BYTES) or wanted.strip("0123456789abcdef"):
         raise UsageError(f"invalid conflict ID {quoted(text)}: expected {_ID_DIGITS} to {2 * ID_BYTES} hex digits")
-    found = conflict_store.find_by_prefix(tx, wanted)
+    found: list[Conflict | FileConflict] = [
+        *conflict_store.find_by_prefix(tx, wanted),
+        *file_conflicts.find_by_prefix(tx, wanted),
+    ]
     if not found:
         raise NotFoundError(f"no conflict has the ID {wanted}: run `meshnode conflicts --all` to list them")
     if len(found) > 1:
@@ -68,14 +113,25 @@ def _find_conflict(tx: Tx, text: str) -> Conflict:
     return found[0]
 
 
-def _sites(tx: Tx, membership: Membership, conflict: Conflict) -> list[NamedSite]:
+def _sites(tx: Tx, membership: Membership, conflict: Conflict | FileConflict) -> list[NamedSite]:
     """Return the sites that `prefer` may name: all members, and both authors even if they are no longer members."""
     known = named_sites(tx, membership.members())
     sites = {each.site for each in known}
-    return known + [NamedSite(each.site, "") for each in (conflict.ours, conflict.theirs) if each.site not in sites]
+    sides = (conflict.ours, conflict.theirs) if isinstance(conflict, Conflict) else file_sides(tx, conflict)
+    return known + [NamedSite(each.site, "") for each in sides if each.site not in sites]
 
 
 def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | None) -> ConflictReceipt:
+    for each in file_conflicts.find_by_prefix(tx, conflict_id.hex()):
+        shown = file_visible_side(tx, each)[0]
+        return ConflictReceipt(
+            id=each.id.hex(),
+            status=each.status.value,
+            preferred=preferred,
+            event=event,
+            shown=shown,
+            kind=each.detail.kind,
+        )
     found = conflict_store.get(tx, conflict_id)
     if found is None:  # dropped because the ledger is full
         return ConflictReceipt(
@@ -88,5 +144,5 @@ def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | Non
         status=found.status.value,
         preferred=preferred,
         event=event,
-        shown=visible_side(tx, sites, found, ours, theirs)[0],
+        shown=visible_side(tx, sites, (found.table_no, found.key_bytes), found.column, ours, theirs)[0],
     )

@@ -21,7 +21,7 @@ from meshnode.store.log import changes, epochs
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import capture_triggers, catalog, shapes
+from meshnode.store.tables import adopted_files, catalog, shapes
 
 UNREADABLE: Final = (
     *(CorruptStateError, CodecError, EnvelopeError, msgspec.DecodeError, struct.error),
@@ -89,8 +89,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
             meta.read_counter(tx, name)
     for entry in TableNumbers().known(tx):
         shapes.read(tx, entry.no or 0)
-    for place in filter(None, capture_triggers.adopted(tx).values()):
-        capture_triggers.unpack_cursor(place)
+    adopted_files.read_all(tx)
     for (site_no,) in tx.execute("SELECT DISTINCT site_no FROM meshnode_bundles").fetchall():
         bundles.for_peer(tx, site_no)
     for (change,) in tx.execute("SELECT change FROM meshnode_changes"):

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from meshnode.engine.adoption.unsigned_changes import key_of
+from meshnode.codec import cbor
 from meshnode.engine.apply.commit import Batch
 from meshnode.engine.apply.rematerialize import Rematerializer, Shown
 from meshnode.engine.core.context import Context
@@ -23,6 +23,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
+from meshnode.store.tables.definition import ReplicatedTable
 
 
 class Row(NamedTuple):
@@ -32,6 +33,12 @@ class Row(NamedTuple):
     key: Mapping[str, KeyValue]
     state: RowState
     shown: Shown | None
+
+
+def key_of(destination: ReplicatedTable, key_bytes: bytes) -> Mapping[str, KeyValue] | None:
+    """Decode a row key. Return None if it belongs to an earlier primary key."""
+    key: Any = cbor.decode_untrusted(key_bytes)
+    return key if destination.resolves(key) else None
 
 
 def ranks_of(state: RowState) -> list[Rank]:
@@ -64,7 +71,7 @@ def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
 def replay(context: Context, tx: Tx, events: Sequence[Event]) -> None:
     """Ingest verified events without writing to the replicated tables."""
     verified = [VerifiedEvent(event, context.generation) for event in events]
-    Batch(context, tx, author_stream=False, scope=Scope(), peer=None, seen=True).run(verified)
+    Batch(context, tx, author_stream=False, scope=Scope(), peer=None, states_only=True).run(verified)
 
 
 def restore_own_events(context: Context, keys: Sequence[tuple[int, bytes]]) -> None:

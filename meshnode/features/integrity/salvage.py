@@ -18,7 +18,6 @@ from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import StoreError
-from meshnode.features.adoption import table_transfer
 from meshnode.features.integrity.check_conflicts import is_intact
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
 from meshnode.features.integrity.clock_stride import start_stride
@@ -37,7 +36,7 @@ from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.store.tables import capture_triggers, catalog, shapes
+from meshnode.store.tables import adopted_files, catalog, shapes
 from meshnode.store.tables.manifest import Manifest
 
 # The values of `meshnode_meta` that are carried over, each with the reader that validates it.
@@ -47,7 +46,7 @@ _KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
     meta.STRIDE: meta.read_stride,
     "policy": policies.read,
     DUPLICATE_IDENTITY: lambda _tx: None,
-    table_transfer.JOURNAL: lambda _tx: None,
+    adopted_files.OLD_JOURNAL: lambda _tx: None,
 }
 _NO_MEMBERSHIP: Final = (
     "neither the database nor the home has a readable copy of this device's membership, so nothing was changed: run "
@@ -92,7 +91,6 @@ class Rebuilder:
         with context.transaction() as tx:
             self._restore_log(context, tx)
             self._restore_tables(context, tx, copied)
-            self._restore_capture(context, tx)
             self._restore_conflicts(context, tx)
         engine = Engine.open(database, self._env, self._key)
         while engine.follow_schema():  # signs captured writes, then writes lost rows from the log
@@ -224,28 +222,6 @@ class Rebuilder:
             tx.execute(sql, (row["shape"], row["progress"], row["no"]))
             if progress := shapes.read(tx, row["no"])[1]:
                 shapes.write_progress(tx, row["no"], progress._replace(top=top))
-
-    def _restore_capture(self, context: Context, tx: Tx) -> None:
-        if not context.adopted:
-            return
-        for entry in context.tables.registered(tx):
-            if entry.no in context.adopted and (destination := context.destination(tx, entry)) is not None:
-                capture_triggers.watch(tx, destination)
-        for row in self._source.rows(tx, "meshnode_captured"):
-            if not insert(tx, self._env.sqlite, "meshnode_captured", row):
-                self._source.damaged.add("meshnode_captured")
-        tx.execute(f"DELETE FROM meshnode_captured WHERE {mistyped(tx, 'meshnode_captured')}")  # noqa: S608
-        if {"meshnode_log", "meshnode_rows"} <= self._source.damaged:
-            # Rows without clocks would be signed as new writes, and would overwrite later edits by other devices.
-            self._lose("unsigned SQL writes: `meshnode check` counts the rows that have no event after syncing")
-            return
-        lost = "meshnode_captured" in self._source.damaged
-        if lost:
-            self._lose("the queue of unsigned SQL writes: rows deleted while the node was stopped may reappear")
-        for table_no, place in context.adopted.items():
-            watched = ("trigger", f"{capture_triggers.PREFIX}{table_no}_insert") in self._source.schema
-            if lost or place is not None or not watched:
-                capture_triggers.adopt(tx, table_no, capture_triggers.BEGINNING)
 
     def _restore_conflicts(self, context: Context, tx: Tx) -> None:
         own, kept = context.sites.number(tx, context.site), 0

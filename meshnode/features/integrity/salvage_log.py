@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from meshnode.engine.adoption.unsigned_changes import key_of
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.errors import EnvelopeError
 from meshnode.features.integrity.check_state import UNREADABLE
-from meshnode.features.integrity.reconstruct import Row, ranks_of, reconstruct, replay
+from meshnode.features.integrity.reconstruct import Row, key_of, ranks_of, reconstruct, replay
 from meshnode.features.integrity.salvage_reader import Salvage
 from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.model.event import Event, open_event_untrusted

@@ -9,7 +9,7 @@ from meshnode.errors import StoreError
 from meshnode.features.integrity.salvage_reader import Salvage, attempt, insert
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import capture_triggers
+from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.eligibility import table_exists
 from meshnode.store.tables.manifest import SchemaObject
 
@@ -57,7 +57,7 @@ class TableCopier:
             for each in self._source.schema.values()
             if each.type == kind
             and migrations.OWN.isdisjoint((each.name, each.table))
-            and not (each.name.startswith("sqlite_") or capture_triggers.is_trigger(each.name))
+            and not (each.name.startswith("sqlite_") or is_capture_trigger(each.name))
         ]
 
     def _create(self, tx: Tx, wanted: SchemaObject) -> str:

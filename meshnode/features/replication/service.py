@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
 
 from meshnode.api.views.common import PeerView, WaitResult, parse_table
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
@@ -11,11 +14,14 @@ from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import peer_views, wait_result
 from meshnode.model.site import site_text
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.delivery import outbound_stream
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.notifier import ChangeNotifier
+from meshnode.wire.stream_state import BUNDLE_PATH
 
 WAIT_POLL_S = 1.0  # longest interval between two checks while waiting
 _PAUSE_FACTOR = 10  # the pause after a check, as a multiple of its duration
@@ -23,7 +29,8 @@ _MAX_PAUSE_S = 0.1
 
 
 class ReplicationService:
-    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+    def __init__(self, runtime: Runtime, mesh: Mesh, unfinished_files: Callable[[], Awaitable[dict[str, str]]]) -> None:
+        self._unfinished_files = unfinished_files  # of a stopped node
         self._runtime = runtime
         self._mesh = mesh
 
@@ -65,9 +72,20 @@ class ReplicationService:
         if self._runtime.running:
             return await self._until_complete(timeout_s, live_only=live_only)
         result = wait_result(await self.peers(), live_only=live_only)
-        if result.complete:
-            return result
-        return WaitResult(complete=False, members=result.members, behind=result.behind, reason=NOT_RUNNING)
+        if not result.complete:
+            return replace(result, reason=NOT_RUNNING)
+        return _with_files(result, await self._unfinished_files())
+
+    async def has_caught_up(self) -> bool:
+        """Return whether this node has everything that one other member has, or is the only member."""
+        states = {site_text(site): each for site, each in self._mesh.peer_states.items()}
+        views = [view for view in await self.peers() if not view.retired]
+        for view in views:
+            state = states.get(view.site)
+            if state and state.linked and state.offered is not None and not (state.awaits_backlog or view.ahead):
+                return True
+        streams = await self._runtime.storage.read(lambda tx: outbound_stream.streams(tx, "meshnode_inbound"))
+        return not views or any(stream.path == BUNDLE_PATH for stream in streams)
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
         only = (
@@ -76,7 +94,9 @@ class ReplicationService:
         result = await self._until_complete(timeout_s, only=only, greeted=True)
         if not result.complete:
             who = "; ".join(f"{each.name or each.short}: {each.reason}" for each in result.behind)
-            raise BehindError(f"sync is incomplete after {timeout_s:g} s: {result.reason or who}")
+            raise BehindError(
+                f"sync is incomplete after {timeout_s:g} s: {'; '.join(filter(None, [result.reason, who]))}"
+            )
         return result
 
     async def _until_complete(
@@ -85,6 +105,7 @@ class ReplicationService:
         loop = asyncio.get_running_loop()
         end, hurry_at = loop.time() + timeout_s, 0.0
         while True:
+            files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
             changed, begun = self._runtime.storage.changed.listen(), loop.time()
             confirmed = {site_text(site) for site, each in self._mesh.peer_states.items() if each.offered is not None}
             current = {site_text(site) for site, each in self._mesh.peer_states.items() if each.report_current}
@@ -96,7 +117,9 @@ class ReplicationService:
                 site_text(site) for site, each in self._mesh.peer_states.items() if each.linked and each.awaits_backlog
             }
             result = wait_result(views, live_only=live_only, unsure=unsure)
-            left = end - loop.time()
+            if result.complete and not files:  # for the events that arrived during the check
+                files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
+            result, left = _with_files(result, files), end - loop.time()
             if result.complete or left <= 0 or self._runtime.closed:
                 return result
             if loop.time() >= hurry_at:
@@ -105,3 +128,11 @@ class ReplicationService:
             # Every ack wakes this loop, and checking all peers each time would cost more than the delivery.
             await asyncio.sleep(min((loop.time() - begun) * _PAUSE_FACTOR, _MAX_PAUSE_S, left))
             await ChangeNotifier.wait(changed, min(end - loop.time(), WAIT_POLL_S))
+
+
+def _with_files(result: WaitResult, files: dict[str, str]) -> WaitResult:
+    """Make a result incomplete if an adopted file is not current."""
+    reasons = [f"{path} is not current: {reason}" for path, reason in files.items()]
+    return (
+        replace(result, complete=False, reason="; ".join(filter(None, [result.reason, *reasons]))) if files else result
+    )

@@ -33,9 +33,10 @@ from meshnode.store.log import changes, event_log, held, notices, removed_ranges
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import capture_triggers, row_states
+from meshnode.store.tables import adopted_files, row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
+from meshnode.store.tables.token_keys import complete_key
 
 ERASURE_DUE: Final = "erasure-due"  # this notice stays active until the files are clean
 
@@ -101,12 +102,14 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
 
 def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
     entry, destination = require_table(context, tx, schema, name)
+    key = complete_key(tx, destination, key)
     key_bytes = _key_bytes(destination, key)
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     entry.forgotten = True
     shown = _remove_row(context, tx, entry, destination, key_bytes, key)
-    capture_triggers.remove_row(tx, destination.no, [key[column.name] for column in destination.key])
+    erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
+    adopted_files.request_erasure(tx, destination.no)
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     if shown:

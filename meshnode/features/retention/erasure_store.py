@@ -50,6 +50,12 @@ def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int,
     yield from found
 
 
+def remove_file_conflicts(tx: Tx, table_no: int, key_bytes: bytes) -> None:
+    """Delete an adopted file's conflicts that have the row's values: its own, and those of rows that it displaced."""
+    sql = "DELETE FROM meshnode_file_conflicts WHERE table_no = ?1 AND (key = ?2 OR instr(detail, ?2))"
+    tx.execute(sql, (table_no, key_bytes))
+
+
 def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> list[Stream]:
     """Return the streams with a frame in flight that carries one of these positions or contains the key bytes."""
     found = tx.execute(

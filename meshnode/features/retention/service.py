@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import ForgetReport, HistoryRequest, RetentionReport, Values, parse_table, table_text
+from meshnode.errors import BusyError
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.retention import eviction, maintenance
-from meshnode.features.retention.erasure import forget, unforget
+from meshnode.features.retention.erasure import erase, forget, unforget
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.tables import adopted_files
 
 
 class RetentionService:
@@ -35,7 +37,18 @@ class RetentionService:
         checked, text = validate_values(key), table_text(schema, name)
         if not undo:
             events = await self._runtime.write(lambda engine: forget(engine.context, schema, name, checked))
+            await self._erase_from_files()
             return ForgetReport(table=text, events=events)
         asked = await self._runtime.write(lambda engine: unforget(engine.context, schema, name, checked))
         await self._runtime.peers.ask()
         return ForgetReport(table=text, undone=True, asked=asked)
+
+    async def _erase_from_files(self) -> None:
+        """Finish an erasure in the adopted files. Their base rows leave new traces in the store."""
+        reasons = await self._runtime.files.flush()
+        await self._runtime.storage.write(lambda engine: erase(engine.context))
+        if any(file.state.erase for file in await self._runtime.storage.read(adopted_files.read_all)):
+            why = "; ".join(f"{path}: {reason}" for path, reason in reasons.items())
+            raise BusyError(
+                f"the row is forgotten, but not yet erased from an adopted file ({why}); the node will try again"
+            )

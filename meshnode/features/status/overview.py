@@ -8,6 +8,8 @@ from meshnode import __version__
 from meshnode.api.views.common import ConflictCounts, Status
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.publish_guard import may_publish
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.status import file_views
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.members.roster import membership_warnings
 from meshnode.features.pairing import invite_management, invite_store
@@ -51,6 +53,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         held=waiting,
         waiting=queries.held_tables(tx) if waiting else {},
         unusable={view.table: view.unusable for view in tables if view.unusable},
+        files=file_views(tx, home.path),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
         asking=invite_management.pending_candidates(tx, mesh.now_ms),
@@ -69,4 +72,4 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
 
 def _unresolved(tx: Tx) -> ConflictCounts:
     certain, possible = conflict_store.count_open(tx)
-    return ConflictCounts(certain=certain, possible=possible)
+    return ConflictCounts(certain=certain + file_conflicts.count_open(tx), possible=possible)

@@ -18,6 +18,7 @@ from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import queries
@@ -43,6 +44,8 @@ class Host(Protocol):
 
     def refuse_ended(self) -> None: ...
 
+    async def _query_files(self) -> list[DatabaseFile]: ...
+
 
 class _Version(NamedTuple):
     """Counters that reveal a change: SQLite's data and schema versions, and the end of the change feed."""
@@ -55,11 +58,11 @@ class _Version(NamedTuple):
 async def query_rows(host: Host, sql: str, params: Params, row: type[Any]) -> list[Any]:
     """Run a SELECT once. Cancelling the call interrupts the query."""
     host.refuse_ended()
-    file = host.storage.file
+    files = await host._query_files()
     begun: list[LiveQuery] = []
 
     def run() -> list[Any]:
-        with closing(LiveQuery(file, sql, params, row)) as query:
+        with closing(LiveQuery(files, sql, params, row)) as query:
             begun.append(query)
             return query.look() or []
 
@@ -79,7 +82,7 @@ async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> Asy
     thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-live")
     query: LiveQuery | None = None
     try:
-        query = await loop.run_in_executor(thread, LiveQuery, host.storage.file, sql, params, row)
+        query = await loop.run_in_executor(thread, LiveQuery, await host._query_files(), sql, params, row)
         while not host._ended():
             notified, began = changed.listen(), loop.time()
             result = await loop.run_in_executor(thread, query.look)
@@ -114,15 +117,18 @@ async def rows_until(
 
 
 class LiveQuery:
-    """A SELECT and its last result. Only `interrupt` may be called from another thread."""
+    """A SELECT and its last result. Only `interrupt` may be called from another thread.
 
-    def __init__(self, file: DatabaseFile, sql: str, params: Params, row: type[Any]) -> None:
+    It runs in the first of `files` that has its tables: an adopted file, or else the store.
+    """
+
+    def __init__(self, files: Sequence[DatabaseFile], sql: str, params: Params, row: type[Any]) -> None:
         self.reads_others = False  # whether it reads an unreplicated table
         self._sql = sql
         self._params = _convert_params(sql, params)
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
-        self._file = file
-        self._reader = file.reader()
+        self._file, *self._other_files = files
+        self._reader = self._file.reader()
         self._reads: set[str] = set()
         self._last: list[tuple[Any, ...]] | None = None
         self._version: _Version | None = None
@@ -130,6 +136,17 @@ class LiveQuery:
 
     def look(self) -> list[Any] | None:
         """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
+        try:
+            return self._look()
+        except UsageError as error:
+            if not (self._other_files and "no such table" in str(error)):
+                raise
+        self._reader.close()
+        self._file, *self._other_files = self._other_files
+        self._reader, self._version = self._file.reader(), None
+        return self.look()
+
+    def _look(self) -> list[Any] | None:
         with self._reader.snapshot() as tx:
             version = _version(tx)
             if self._version is not None and not self._may_differ(tx, self._version, version):
@@ -208,12 +225,12 @@ def _convert_params(sql: str, params: Params) -> Any:
 def _version(tx: Tx) -> _Version:
     commits = tx.execute("PRAGMA data_version").fetchone()[0]
     schema = tx.execute("PRAGMA schema_version").fetchone()[0]
-    return _Version(commits, schema, queries.last_change(tx))
+    return _Version(commits, schema, queries.last_change(tx) if migrations.is_present(tx) else 0)
 
 
 def _mesh_tables(tx: Tx) -> dict[str, int]:
     """Map the SQL name of each registered table to its number."""
-    found = TableNumbers().registered(tx)
+    found = TableNumbers().registered(tx) if migrations.is_present(tx) else []
     return {each.text: each.no for each in found if each.no is not None}
 
 

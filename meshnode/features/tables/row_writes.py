@@ -15,10 +15,10 @@ from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.where import EVERY_ROW, Condition, matching_keys
 from meshnode.model.event import Event, Scalar
 from meshnode.model.tokens import is_internal
-from meshnode.store.tables.token_keys import complete_key
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.token_keys import complete_key
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
 """The value of the key column, or a mapping of all key columns."""

@@ -59,9 +59,12 @@ class TableService:
             engine.register_table(spec, linked=linked)
             return engine.context.policy_generation != before
 
-        if await self._runtime.write(register):
-            await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
         text = table_text(schema, name)
+        adopted = not key and await self._runtime.files.adopt_if_in_file(
+            text, own_numbers=own_numbers, table_class=table_class
+        )
+        if not adopted and await self._runtime.write(register):
+            await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
         return next(view for view in await self._queries.tables() if view.table == text)
 
     async def classify(self, table: str, table_class: str) -> PolicyView:

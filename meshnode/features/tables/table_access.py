@@ -15,6 +15,7 @@ from meshnode.features.tables.row_writes import Write
 from meshnode.features.tables.table import Table
 from meshnode.features.tables.transaction import Transaction
 from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.home.database_file import DatabaseFile
 from meshnode.store.tables import queries
 
 T = TypeVar("T")
@@ -34,6 +35,10 @@ class TableAccess(ABC):
     @abstractmethod
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
         """Apply prepared writes atomically."""
+
+    async def _query_files(self: Host) -> list[DatabaseFile]:
+        """Return the files in which a query may find its tables, in order of preference."""
+        return [self.storage.file]
 
     @overload
     def table(self: Host, name: str) -> Table[dict[str, Any]]: ...

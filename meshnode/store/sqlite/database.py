@@ -224,6 +224,10 @@ class Database:
         finally:
             self._connection.execute("DETACH source")
 
+    def commit_early(self) -> None:
+        """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
+        self._connection.execute("PRAGMA synchronous = NORMAL")
+
     def overwrite_deleted(self) -> None:
         """Make later deletes overwrite the freed space."""
         self._connection.execute("PRAGMA secure_delete = ON").fetchall()

@@ -453,7 +453,7 @@ CREATE TABLE meshnode_log_sums (      -- a cache that can be emptied at any time
 ) WITHOUT ROWID;
 """
 
-# Adopted files are working copies. `meshnode_adopted` and `meshnode_captured` are only read, to move an older store out.
+# From here on, `meshnode_adopted` and `meshnode_captured` are only read, to move a store out of an adopted file.
 _FORMAT_8 = """
 CREATE TABLE meshnode_files (         -- adopted files (adopted_files.py)
     no INTEGER PRIMARY KEY,

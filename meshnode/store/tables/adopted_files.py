@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
-from typing import Final, NamedTuple
 from pathlib import Path
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -12,7 +13,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import ID_BLOCK
 from meshnode.store.sqlite.database import Queryable, Tx
 
-
+_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")
 OLD_JOURNAL: Final = "adopted_journal"
 """The key in `meshnode_meta` for the journal mode of a file that was adopted up to format 7."""
 
@@ -95,7 +96,14 @@ def read_all(tx: Queryable, *, released: bool = False) -> list[AdoptedFile]:
 
 def find(tx: Queryable, home: Path, path: Path, *, released: bool = False) -> AdoptedFile | None:
     """Return the adopted file at a path, or None."""
-    return next((each for each in read_all(tx, released=released) if (home / each.path).resolve() == path.resolve()), None)
+    return next(
+        (each for each in read_all(tx, released=released) if (home / each.path).resolve() == path.resolve()), None
+    )
+
+
+def is_capture_trigger(name: object) -> bool:
+    """Return whether a trigger is the node's. An application's trigger may share the prefix."""
+    return isinstance(name, str) and _TRIGGER.fullmatch(name) is not None
 
 
 def has_old_adoption(tx: Queryable) -> bool:

@@ -1,4 +1,4 @@
-"""Wait until all members are up to date.
+"""Wait until all members, and the adopted files of this device, are up to date.
 
 On timeout, list the members that are behind. If the node is not running yet, wait for it to start.
 """
@@ -63,7 +63,8 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
 def _behind_text(result: WaitResult) -> str:
     if not result.behind:
         return printable(result.reason or "not complete")
-    return "; ".join(_member_text(member.name, member.short, member.linked, member.reason) for member in result.behind)
+    members = (_member_text(member.name, member.short, member.linked, member.reason) for member in result.behind)
+    return "; ".join(filter(None, [printable(result.reason), *members]))
 
 
 def _member_text(name: str, short: str, linked: bool, reason: str) -> str:

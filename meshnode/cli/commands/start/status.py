@@ -54,6 +54,13 @@ def _print(status: Status) -> None:
     for table, waiting in status.waiting.items():
         until = "is fixed" if table in status.unusable else f"is added with `meshnode table add {cell(table)} …`"
         print(f"events held until table {cell(table)} {until}: {waiting}")
+    for file in status.files:
+        counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
+        print(", ".join([f"adopted {printable(file.database)}: {pluralize(len(file.tables), 'table')}", *counts]))
+        for table, why in file.local.items():
+            print(f"  table {cell(table)} stays local: {printable(why)}")
+        if file.problem:
+            print(f"  not current: {printable(file.problem)}")
     conflicts = status.conflicts.certain + status.conflicts.possible
     if conflicts:
         possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""

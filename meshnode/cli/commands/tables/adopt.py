@@ -1,70 +1,128 @@
-"""Sync the tables of an existing SQLite database, including writes that any program makes with SQL.
+"""Sync an application's SQLite database as it is, including writes that any program makes with SQL.
 
-The node's internal tables move into that database. Triggers record changed rows, and the running node signs and sends
-them. All ordinary tables are adopted unless --table is given, and existing rows are signed as this device's writes. If
-a table cannot sync, nothing is adopted, and each problem is listed with its table and column.
+The file is backed up in the node's home, and then gets capture triggers, two small tables and WAL mode. Tables that
+cannot sync stay local and are listed with the reason. The node and the application may both keep running. Run the
+command again to add tables, or to answer a question that `status` shows.
 
-Stop the node first; the application may keep running. The database is switched to WAL mode.
+On a device that joined the mesh, existing rows are compared with the mesh's once the node has caught up with a peer.
+They never overwrite newer data.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import sys
 from pathlib import Path
 
+from meshnode.api.interface import Operations
 from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import parse_class, parse_table
 from meshnode.cli import connect
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import cell, print_one, print_warnings, printable
 from meshnode.cli.progress import progress
-from meshnode.errors import RegistrationError
+from meshnode.errors import UsageError
+from meshnode.model.formatting import pluralize, quoted
+
+_POLL_S = 0.2
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("database", metavar="FILE", help="the application's SQLite database")
+    parser.add_argument("--dry-run", action="store_true", help="list what would sync and change, and change nothing")
     parser.add_argument(
         "--table", action="append", default=[], metavar="NAME", help="table to adopt (repeatable; default: all)"
     )
-    parser.add_argument("--own-numbers", action="store_true", help="the application chooses INTEGER keys itself")
+    parser.add_argument("--local", action="append", default=[], metavar="NAME", help="table to leave out (repeatable)")
+    parser.add_argument("--schema", metavar="NAME", help="replicate the tables as NAME.table, to keep two files apart")
+    parser.add_argument(
+        "--existing",
+        choices=("copy", "merge"),
+        help="if ids overlap with the mesh's: the file is an older copy, or an unrelated database to merge",
+    )
+    parser.add_argument(
+        "--reference",
+        action="append",
+        default=[],
+        metavar="TABLE.COLUMN=PARENT",
+        help="a foreign key that the schema does not declare; an empty PARENT says that there is none (repeatable)",
+    )
+    parser.add_argument(
+        "--id-block", type=int, metavar="N", help="ids that a device takes at a time; use 1024 for 32-bit ids"
+    )
+    parser.add_argument(
+        "--own-numbers", action="store_true", help="the application chooses INTEGER keys that are unique across devices"
+    )
     parser.add_argument("--class", dest="table_class", metavar="CLASS", help="shared (the default), raw or private")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Adopt the tables, or list why they cannot sync."""
+    """Adopt the file, and print what syncs."""
     for table in options.table:
         parse_table(table)
     if options.table_class is not None:
         parse_class(options.table_class)
-    view = connect.run(_adopt(options))
-    print_one(view, options.output)
-    if view.readable_by_others:
-        print(
-            f"meshnode: other users of this device can read {printable(view.database)}, including the mesh's log: "
-            "use chmod 600 to prevent that",
-            file=sys.stderr,
-        )
+    references = dict(map(_parse_reference, options.reference))
+    view = connect.write(options, "adopt", lambda node: _adopt(node, options, references))
+    if options.output in ("json", "jsonl"):
+        print_one(view, options.output)
+    else:
+        _print(view)
+    readable = f"other users of this device can read {view.database}: use chmod 600 to prevent that"
+    print_warnings([*view.warnings, *([readable] if view.readable_by_others else [])])
+    if view.waiting:
+        print(f"meshnode: the file does not sync yet: {printable(view.waiting)}", file=sys.stderr)
     return 0
 
 
-async def _adopt(options: argparse.Namespace) -> AdoptedView:
-    from meshnode.features.adoption.service import UnfitError, adopt
+def _parse_reference(text: str) -> tuple[str, str]:
+    column, equals, parent = text.partition("=")
+    if not equals or "." not in column:
+        raise UsageError(f"invalid reference {quoted(text)}: use TABLE.COLUMN=PARENT")
+    return column, parent
 
-    async with connect.lock_stopped_home(options, "adopt") as home:
-        try:
-            with progress(os.path.basename(options.database), "rows") as advance:
-                return await adopt(
-                    home,
-                    Path(options.database),
-                    options.table,
-                    own_numbers=options.own_numbers,
-                    table_class=options.table_class,
-                    tell=lambda signed, rows: advance(signed, rows, signed),
-                )
-        except UnfitError as error:
-            for problem in error.problems:
-                print(f"- {printable(problem)}", file=sys.stderr)
-            raise RegistrationError(
-                "nothing was adopted: the tables listed above cannot sync; use `--table NAME` to adopt only the others"
-            ) from error
+
+async def _adopt(node: Operations, options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    path = Path(options.database).absolute()  # noqa: ASYNC240
+    adopting = asyncio.ensure_future(
+        node.adopt_file(
+            path,
+            tables=options.table,
+            local=options.local,
+            schema=options.schema,
+            own_numbers=options.own_numbers,
+            table_class=options.table_class,
+            existing=options.existing,
+            references=references,
+            id_block=options.id_block,
+            dry_run=options.dry_run,
+        )
+    )
+    try:
+        with progress(os.path.basename(path), "rows") as advance:
+            while sys.stderr.isatty() and not (await asyncio.wait([adopting], timeout=_POLL_S))[0]:
+                for file in await node.adopted_files():
+                    if file.database == str(path) and file.phase in ("reading", "signing"):
+                        done = min(file.done, file.total)
+                        advance(done + file.total * (file.phase == "signing"), 2 * file.total, done)
+            return await adopting
+    finally:
+        adopting.cancel()
+        await asyncio.wait([adopting])
+
+
+def _print(view: AdoptedView) -> None:
+    verb = "Would sync" if view.dry_run else "Syncing"
+    names = ", ".join(map(cell, view.tables))
+    print(f"{verb} {pluralize(len(view.tables), 'table')} of {printable(view.database)}: {names}")
+    for table, reason in view.local.items():
+        print(f"Table {cell(table)} stays local: {printable(reason)}.")
+    if view.changes:
+        print("Adoption would change the file:" if view.dry_run else "Changes to the file:")
+    for change in view.changes:
+        print(f"- {printable(change)}")
+    if view.backup:
+        print(f"Backup: {printable(view.backup)}")
+    if view.signed:
+        print(f"Signed {pluralize(view.signed, 'event')} for existing rows.")

@@ -8,6 +8,9 @@ and has no column. `when` is the time of the later write.
 author. If the value is already current, nothing is written, and the other author's conflict stays open until it is
 resolved there or the cell is written. `conflicts acknowledge ID` keeps the current value. An ID can be shortened to
 eight digits.
+
+An adopted file also has a conflict for each row that it hides to keep its constraints. Preferring the device that wrote
+the row brings it back.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
 from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
-from meshnode.cli.output import cell, print_many, print_one, print_table
+from meshnode.cli.output import cell, print_many, print_one, print_table, printable
 from meshnode.errors import UsageError
 from meshnode.model.formatting import time_text
 
@@ -64,7 +67,12 @@ def run(options: argparse.Namespace) -> int:
     if options.action is not None:
         receipt = connect.run(_decide(options))
         print_one(receipt, options.output)
-        if options.action == "resolve" and receipt.event is None and options.output not in ("json", "jsonl"):
+        if (
+            options.action == "resolve"
+            and receipt.event is None
+            and receipt.kind == "write"
+            and options.output not in ("json", "jsonl")
+        ):
             print(_NOTHING_WRITTEN)
         return 0
     if not 0 <= options.limit <= CONFLICTS_PER_PAGE:
@@ -74,6 +82,9 @@ def run(options: argparse.Namespace) -> int:
         print_many(found, options.output)
     else:
         print_table([_row(each) for each in found], _COLUMNS)
+        for each in found:
+            if each.detail:
+                print(f"{each.id[:_SHORT]}: {printable(each.detail)}")
     return 0
 
 

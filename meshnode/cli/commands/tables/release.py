@@ -1,7 +1,7 @@
-"""Stop syncing an adopted database. Removes the node's triggers and tables, and keeps the application's tables.
+"""Stop syncing an adopted database, and restore its original schema. Its rows stay as they are.
 
-The node moves its log to its own file and remains a member. Later writes from peers to the released tables are held,
-and applied if the tables are adopted again. Stop the node first.
+The node remains a member. Later writes from peers to the released tables are held, and applied if the tables are
+adopted again.
 """
 
 from __future__ import annotations
@@ -9,23 +9,16 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from meshnode.api.views.adoption import ReleasedView
 from meshnode.cli import connect
 from meshnode.cli.output import print_one
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("database", nargs="?", metavar="FILE", help="the database (default: the adopted one)")
+    parser.add_argument("database", nargs="?", metavar="FILE", help="the database (default: the only adopted one)")
 
 
 def run(options: argparse.Namespace) -> int:
     """Release the database and print the affected tables."""
-    print_one(connect.run(_release(options)), options.output)
+    path = None if options.database is None else Path(options.database).absolute()
+    print_one(connect.write(options, "release", lambda node: node.release_file(path)), options.output)
     return 0
-
-
-async def _release(options: argparse.Namespace) -> ReleasedView:
-    from meshnode.features.adoption.service import release
-
-    async with connect.lock_stopped_home(options, "release") as home:
-        return await release(home, None if options.database is None else Path(options.database))

@@ -123,7 +123,9 @@ def write_stamp(db: sqlite3.Connection, stamp: Stamp) -> None:
 
 def last_note(db: sqlite3.Connection, up_to: int = 2**63 - 1) -> tuple[int, float] | None:
     """Return the number and time of the newest note. The time tells it from a lost note with the same number."""
-    rows = db.execute("SELECT seq, at FROM meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1", (up_to,)).fetchall()
+    rows = db.execute(
+        "SELECT seq, at FROM meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1", (up_to,)
+    ).fetchall()
     return (rows[0][0], rows[0][1]) if rows else None
 
 

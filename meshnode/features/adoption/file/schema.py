@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
 from itertools import groupby
@@ -71,7 +70,9 @@ def describe(
     return [linked[name] for name in _parents_first(linked)], reasons
 
 
-def suspected_references(tables: Collection[AppTable], parent: AppTable, hints: Mapping[str, str]) -> list[tuple[AppTable, str]]:
+def suspected_references(
+    tables: Collection[AppTable], parent: AppTable, hints: Mapping[str, str]
+) -> list[tuple[AppTable, str]]:
     """Return the columns that are named as if they held `parent`'s ids, but are not declared to."""
     word = _letters(parent.name.rpartition("_")[2])
     stems = {_letters(parent.name), word, word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word)}
@@ -140,7 +141,7 @@ def _describe(db: sqlite3.Connection, name: str) -> AppTable:
 
 def _uniques(db: sqlite3.Connection, table: str, stored: Mapping[str, Column]) -> Iterator[Unique]:
     indexes = db.execute(
-        'SELECT i.name, origin, sql FROM pragma_index_list(?, \'main\') AS i LEFT JOIN sqlite_master AS m USING (name)'
+        "SELECT i.name, origin, sql FROM pragma_index_list(?, 'main') AS i LEFT JOIN sqlite_master AS m USING (name)"
         ' WHERE "unique" ORDER BY i.name',
         (table,),
     ).fetchall()
@@ -201,7 +202,9 @@ def _references(
         'SELECT id, "table", on_delete, "from", "to" FROM pragma_foreign_key_list(?, \'main\') ORDER BY id, seq',
         (table.name,),
     ).fetchall()
-    rows += [(name, hints[name], "", column, None) for column in table.names if hints.get(name := f"{table.name}.{column}")]
+    rows += [
+        (name, hints[name], "", column, None) for column in table.names if hints.get(name := f"{table.name}.{column}")
+    ]
     own = {fold(name): name for name in table.names}
     found: dict[str, Reference] = {}
     for (_, parent_text, on_delete), parts in groupby(rows, lambda row: tuple(row[:3])):

@@ -6,7 +6,6 @@ or DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every p
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -16,22 +15,17 @@ from meshnode.errors import BusyError, StoreError
 from meshnode.features.adoption.file import sql_text
 from meshnode.features.adoption.file.app_file import DELETED, INSERTED, NOTES, POSITION, WRITTEN, has_table
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
 
 AUTOINCREMENT: Final = " AUTOINCREMENT/*meshnode*/"  # the comment lets `release` find it, in a copy of the file too
-_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")
 _OWN_TABLES: Final = {
     NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
     POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
 
 Catalog = Mapping[tuple[str, Any], Any]
-
-
-def is_capture_trigger(name: object) -> bool:
-    """Return whether a trigger is the node's. An application's trigger may share the prefix."""
-    return isinstance(name, str) and _TRIGGER.fullmatch(name) is not None
 
 
 def has_traces(catalog: Catalog) -> bool:
@@ -70,7 +64,9 @@ def lacks_autoincrement(table: AppTable) -> bool:
     return not sql_text.has_keyword(table.sql, "AUTOINCREMENT")
 
 
-def install(db: sqlite3.Connection, catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> None:
+def install(
+    db: sqlite3.Connection, catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]
+) -> None:
     """Capture the writes to `tables` and no others, and give `numbered` AUTOINCREMENT. Needs the write lock."""
     check_names_free(catalog)
     create_own_tables(db, max((len(table.key) for table in tables), default=1))

@@ -61,7 +61,9 @@ def index_parts(create_index: str) -> tuple[list[str], str | None]:
     tokens = _tokens(create_index)
     start = next(at for at, token in enumerate(tokens) if token.word == "(")
     end = _closing(tokens, start)
-    terms = [term[:-1] if term[-1].word in ("ASC", "DESC") else term for term in _split(tokens[start + 1 : end], ",", 1)]
+    terms = [
+        term[:-1] if term[-1].word in ("ASC", "DESC") else term for term in _split(tokens[start + 1 : end], ",", 1)
+    ]
     condition = tokens[end + 2 :]
     return [_text(create_index, term) for term in terms], _text(create_index, condition) if condition else None
 

@@ -66,7 +66,10 @@ class Reference:
 
     def wanted(self, row: Mapping[str, Any]) -> list[Any]:
         """Return the values that the parent must have."""
-        return [_as_integer(row.get(name)) if cast else row.get(name) for name, cast in zip(self.columns, self.integers, strict=True)]
+        return [
+            _as_integer(row.get(name)) if cast else row.get(name)
+            for name, cast in zip(self.columns, self.integers, strict=True)
+        ]
 
 
 @dataclass(frozen=True)

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from meshnode.features.adoption.file import sql_text
 from meshnode.features.adoption.file.app_file import placeholder
-from meshnode.features.adoption.file.setup import is_capture_trigger
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
+from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.table_writer import is_row_level
@@ -125,4 +125,4 @@ def _insert(db: sqlite3.Connection, edit: Edit) -> None:
     table = edit.table
     values = [*map((edit.after or {}).get, table.names)]
     names, places = ", ".join(map(quote, table.names)), ", ".join(map(placeholder, values))
-    db.execute(f"INSERT {_override(table)}INTO {table.quoted} ({names}) VALUES ({places})", values)
+    db.execute(f"INSERT {_override(table)}INTO {table.quoted} ({names}) VALUES ({places})", values)  # noqa: S608

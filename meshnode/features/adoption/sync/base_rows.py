@@ -138,7 +138,8 @@ def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -
 def linked(tx: Tx, table_no: int, claim: bytes, first: Role, last: Role | None = None) -> list[Link]:
     """Return the rows that have a role, or one in a range of roles, for a claim."""
     found = tx.execute(
-        "SELECT role, row_table_no, row_key FROM meshnode_claims WHERE table_no = ? AND claim = ? AND role BETWEEN ? AND ?",
+        "SELECT role, row_table_no, row_key FROM meshnode_claims"
+        " WHERE table_no = ? AND claim = ? AND role BETWEEN ? AND ?",
         (table_no, claim, first.value, (first if last is None else last).value),
     )
     return [Link(Role(role), (number, key)) for role, number, key in found]
@@ -147,7 +148,8 @@ def linked(tx: Tx, table_no: int, claim: bytes, first: Role, last: Role | None =
 def rows_with(tx: Tx, table_no: int, claim: bytes | None, role: Role) -> list[tuple[bytes, BaseRow]]:
     """Return the keys and base rows of one table that have this role for a claim."""
     found = tx.execute(
-        "SELECT key, row FROM meshnode_claims AS c JOIN meshnode_base AS b ON (b.table_no, key) = (row_table_no, row_key)"
+        "SELECT key, row FROM meshnode_claims AS c"
+        " JOIN meshnode_base AS b ON (b.table_no, key) = (row_table_no, row_key)"
         " WHERE c.table_no = ? AND claim = ? AND role = ?",
         (table_no, claim, role.value),
     )

@@ -44,7 +44,9 @@ def next_batch(workspace: Workspace) -> Batch:
     return Batch(ready, more, any(row[0] in workspace.tables for row in delayed))
 
 
-def _connected(workspace: Workspace, rows: Iterable[RowId], changesets: Iterable[bytes], seen: set[bytes]) -> dict[RowId, None]:
+def _connected(
+    workspace: Workspace, rows: Iterable[RowId], changesets: Iterable[bytes], seen: set[bytes]
+) -> dict[RowId, None]:
     """Return the given rows, those of the given changesets, and those of every changeset that shares one with them."""
     tx, found = workspace.tx, dict.fromkeys(rows)
     todo = [*changesets, *(each for row in found for each in pending_rows.changesets_of(tx, row))]
@@ -65,7 +67,9 @@ def _incomplete(workspace: Workspace) -> list[bytes]:
         physical, logical, site = split_clock(newest)
         if site not in delivered:
             delivered[site] = _delivered(workspace, site)
-        passed = any(hlc >= (physical, logical) and _covers(peer, site, hlc, changeset) for peer, hlc in delivered[site])
+        passed = any(
+            hlc >= (physical, logical) and _covers(peer, site, hlc, changeset) for peer, hlc in delivered[site]
+        )
         if passed or workspace.context.membership.retired(site) or workspace.now_ms - seen_ms > GIVE_UP_MS:
             pending_rows.end_changeset(workspace.tx, changeset)
         else:
@@ -76,12 +80,20 @@ def _incomplete(workspace: Workspace) -> list[bytes]:
 def _delivered(workspace: Workspace, site: bytes) -> list[tuple[bytes, Hlc]]:
     """Return the peers that have nothing more of a site's for this file, each with the newest clock that it has."""
     context = workspace.context
-    applied = {(each.schema, each.table): each.hlc for each in watermarks.all_watermarks(workspace.tx) if each.site == site}
+    applied = {
+        (each.schema, each.table): each.hlc for each in watermarks.all_watermarks(workspace.tx) if each.site == site
+    }
     entries = (context.tables.entry(workspace.tx, table.schema, table.name) for table in workspace.tables.values())
-    wanted = [(e.schema, e.name) for e in entries if context.policy.accepts_full_history(e.schema, e.name, e.table_class)]
+    wanted = [
+        (e.schema, e.name) for e in entries if context.policy.accepts_full_history(e.schema, e.name, e.table_class)
+    ]
     peers = []
     for peer in context.membership.by_site:
-        told = {group[1:]: mark.hlc for group, mark in peer_watermarks.of_peer(workspace.tx, peer).items() if group[0] == site}
+        told = {
+            group[1:]: mark.hlc
+            for group, mark in peer_watermarks.of_peer(workspace.tx, peer).items()
+            if group[0] == site
+        }
         if told and all(told.get(table, ZERO) <= applied.get(table, ZERO) for table in wanted):
             peers.append((peer, max(told.values())))
     return peers

@@ -137,7 +137,9 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
     return other if other.no in used and preferred.no not in used else preferred
 
 
-def bind(context: Context, tx: Tx, file: AdoptedFile, tables: Sequence[AppTable], unwatched: Collection[str]) -> list[BoundTable]:
+def bind(
+    context: Context, tx: Tx, file: AdoptedFile, tables: Sequence[AppTable], unwatched: Collection[str]
+) -> list[BoundTable]:
     """Create or update the replicated tables, and schedule the scans that new definitions need.
 
     A table that has left the file keeps its binding and base, because a migration may be about to put it back.
@@ -174,11 +176,12 @@ def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None
         context.schema.definitions.clear()
 
 
-def clear_base(tx: Tx, table_no: int) -> None:
-    """Forget what a file holds of a table."""
+def clear_base(tx: Tx, *table_nos: int) -> None:
+    """Forget what a file holds of these tables."""
+    numbers = ", ".join(map(str, table_nos))
     for name in ("base", "unsigned", "undo"):
-        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (table_no,))  # noqa: S608
-    tx.execute("DELETE FROM meshnode_claims WHERE row_table_no = ?", (table_no,))
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no IN ({numbers})")  # noqa: S608
+    tx.execute(f"DELETE FROM meshnode_claims WHERE row_table_no IN ({numbers})")  # noqa: S608
 
 
 def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, table: AppTable) -> str:
@@ -189,8 +192,13 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
         return f"{other[0]} has a table with the same name"
     destination = context.destination(tx, entry)
     if destination is None:
-        known = entry.no is not None and tx.execute("SELECT shape FROM meshnode_tables WHERE no = ?", (entry.no,)).fetchone()[0]
-        return "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
+        known = (
+            entry.no is not None
+            and tx.execute("SELECT shape FROM meshnode_tables WHERE no = ?", (entry.no,)).fetchone()[0]
+        )
+        return (
+            "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
+        )
     key = [column.name for column in destination.key][: len(destination.key) - destination.has_token]
     if entry.no not in context.adopted and key != list(table.key_names):
         return "the node has a table with the same name and another key"
@@ -239,7 +247,9 @@ def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mappi
     old_key = [(column, _affinity(declared)) for column, declared, in_key in found if in_key]
     same_key = old_key == [(column, _affinity(declared)) for column, declared in key.items()]
     before = {column: declared for column, declared, in_key in found if not in_key} if same_key else {}
-    if same_key and all(name in before and _affinity(before[name]) is _affinity(each) for name, each in columns.items()):
+    if same_key and all(
+        name in before and _affinity(before[name]) is _affinity(each) for name, each in columns.items()
+    ):
         return False
     wanted = {fold(column) for column in (*key, *columns)}
     kept = {column: declared for column, declared in before.items() if column in columns or fold(column) not in wanted}

@@ -82,7 +82,9 @@ class Capture:
             mapped={name: value for name, value in before.mapped.items() if name not in changed},
             claims=table.checks.claims(values),
         )
-        after.parents = sorted({*self._workspace.parent_claims(table, values), *self._workspace.parent_claims(table, after.own)})
+        after.parents = sorted(
+            {*self._workspace.parent_claims(table, values), *self._workspace.parent_claims(table, after.own)}
+        )
         unsigned = before.unsigned or Unsigned(Action.UPDATE)
         written = [name for name in changed if name not in self._added]
         filled = [name for name in changed if name in self._added]

@@ -57,7 +57,9 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
     tx, batch = workspace.tx, next_batch(workspace)
     visibility = Visibility(workspace, rejected)
     repairs = Repairs(workspace, visibility.before)
-    rows = list(dict.fromkeys([*batch.rows, *(row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables)]))
+    rows = list(
+        dict.fromkeys([*batch.rows, *(row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables)])
+    )
     after: dict[RowId, BaseRow | None] = {}
     while rows:
         visibility.update(rows)
@@ -70,9 +72,13 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
         changes = repairs.take()
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)
-    result = Plan(_edits(workspace, visibility.before, after), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed))
+    result = Plan(
+        _edits(workspace, visibility.before, after), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed)
+    )
     undo = [(edit.row, visibility.before[edit.row]) for edit in result.edits]
-    tx.executemany("INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo])
+    tx.executemany(
+        "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
+    )
     any_active = bool(after) and file_conflicts.any_active(tx)
     for row, base in after.items():
         table, detail = workspace.tables[row[0]], None
@@ -82,7 +88,9 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
                 result.collisions.append((table, base.values[table.key_names[0]]))
         if detail is not None or any_active:
             status = Status.RESOLVED if base is not None and base.hidden is Hidden.DUPLICATE else Status.OPEN
-            file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in repairs.postponed)
+            file_conflicts.set_problem(
+                tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in repairs.postponed
+            )
     return result
 
 
@@ -121,16 +129,20 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
     return Detail(base.hidden, first, Version(rank, value), text=_TEXTS[base.hidden], rival=base.rival)
 
 
-def _edits(workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]) -> list[Edit]:
+def _edits(
+    workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
+) -> list[Edit]:
     place = {no: at for at, no in enumerate(workspace.tables)}
-    shown = {row: [None if each is None or each.hidden else each for each in (before[row], after[row])] for row in after}
+    shown = {
+        row: [None if each is None or each.hidden else each for each in (before[row], after[row])] for row in after
+    }
     held = Counter((row[0], claim) for row, (old, new) in shown.items() if old and new for claim in old.claims)
     edits = []
     for row in sorted(shown, key=lambda row: place[row[0]]):
         table, (old, new) = workspace.tables[row[0]].app, shown[row]
         if old is None or new is None:
             if old or new:
-                edits.append(Edit(row, table, old and old.view, new and new.view))
+                edits.append(Edit(row, table, old.view if old else None, new.view if new else None))
         elif changed := differing(old.view, new.view, table.names):
             takes = any(held[row[0], claim] for claim in new.claims if claim not in old.claims)
             edits.append(Edit(row, table, old.view, new.view, takes or changed[0] in table.key_names))

@@ -49,4 +49,6 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
 
 def size_of(values: Sequence[Any]) -> int:
     """Return the size of values in an event, without their headers."""
-    return sum(len(each.encode()) if type(each) is str else len(each) if isinstance(each, bytes) else 9 for each in values)
+    return sum(
+        len(each.encode()) if type(each) is str else len(each) if isinstance(each, bytes) else 9 for each in values
+    )

@@ -1,8 +1,8 @@
 """First contact: match the rows of a file that has no base with the rows of the store.
 
 This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
-cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as a
-conflict, unless a note proves that the application has just written it. Missing rows are not deletions.
+cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as
+a conflict, unless a note proves that the application has just written it. Missing rows are not deletions.
 """
 
 from __future__ import annotations
@@ -52,7 +52,9 @@ class Matcher:
     `synced_ms` is the time of the file's last checkout. `new_ids` returns unused ids, or raises QuestionError.
     """
 
-    def __init__(self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Callable[[], Iterator[int]]) -> None:
+    def __init__(
+        self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Callable[[], Iterator[int]]
+    ) -> None:
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
@@ -148,11 +150,16 @@ class Matcher:
         content = sorted((name, value) for name, value in own.items() if value is not None)
         hashed = token_keys.content_token(blake3_256(_encode(content)))
         inserted_ms = note and note.inserted_ms
-        keys = [{column: own[column], token_column: token} for token, _ in token_keys.rows_with_id(workspace.tx, table.no, column, own[column])]
+        keys = [
+            {column: own[column], token_column: token}
+            for token, _ in token_keys.rows_with_id(workspace.tx, table.no, column, own[column])
+        ]
         free = [key for key in keys if base_rows.get(workspace.tx, (table.no, table.encode_key(key))) is None]
         same = [(key, row) for key in free if (row := store_rows.load(workspace.tx, table, table.encode_key(key)))]
         for key, stored in same:
-            if self._is_equal(own, stored) or (key[token_column] == hashed and (existing is not Existing.ASK or not stored.whole)):
+            if self._is_equal(own, stored) or (
+                key[token_column] == hashed and (existing is not Existing.ASK or not stored.whole)
+            ):
                 return key
         if existing is Existing.MERGE and (matched := self._by_unique_value(workspace, own)):
             return matched
@@ -167,7 +174,9 @@ class Matcher:
                 "`--existing merge` if it is an unrelated database"
             )
         if candidates and existing not in (Existing.ASK, Existing.MERGE):
-            return next((key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms), candidates[0])
+            return next(
+                (key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms), candidates[0]
+            )
         self._ids = self._ids or self._new_ids()
         return {column: next(self._ids), token_column: token}
 
@@ -188,7 +197,8 @@ class Matcher:
         if not self._indexes:
             self._indexes = [unique for unique in table.app.uniques[1:] if unique.columns]
             for at, unique in enumerate(self._indexes):
-                tx.execute(f"CREATE INDEX IF NOT EXISTS meshnode_match_{table.no}_{at} ON {quote(table.text)} ({', '.join(_terms(unique))})")
+                indexed = f"{quote(table.text)} ({', '.join(_terms(unique))})"
+                tx.execute(f"CREATE INDEX IF NOT EXISTS meshnode_match_{table.no}_{at} ON {indexed}")
         for unique in self._indexes:
             where = " AND ".join(f"{term} = ?" for term in _terms(unique))
             sql = f"SELECT {', '.join(map(quote, table.key_names))} FROM {quote(table.text)} WHERE {where}"  # noqa: S608

@@ -1,7 +1,7 @@
 """The cell beside each foreign key, which says which row it refers to (profile §5.10).
 
 The cell repeats the foreign key's values, followed by the parent's token, or by null if the application itself left the
-reference dangling. A cell with other values is outdated and is ignored, as after a write by a node that does not know it.
+reference dangling. A cell with other values is ignored: the foreign key was written by a node that does not know it.
 """
 
 from __future__ import annotations

@@ -70,7 +70,9 @@ class Repairs:
             if not ours or parent_row in self._repaired or parent_row in self._changes:
                 continue
             known = self._before.get(parent_row)
-            recoverable = known is not None or not removed_ranges.any_of(workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
+            recoverable = known is not None or not removed_ranges.any_of(
+                workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED)
+            )
             if recoverable and self._can_repair(row, (table.no, tombstone)):
                 self._changes[parent_row] = restore_row(workspace, table, key, known.values if known else None)
                 cells = self._changes[parent_row][-1].columns or {}
@@ -80,7 +82,9 @@ class Repairs:
         """A delete may have overtaken its author's earlier events, and those may delete the child too."""
         context, ready = self._workspace.context, may_write(self._workspace.context)
         if ready and cause is not None:
-            group = watermarks.load(self._workspace.tx, context.sites.number(self._workspace.tx, cause[1][SITE_OF_RANK]), cause[0])
+            group = watermarks.load(
+                self._workspace.tx, context.sites.number(self._workspace.tx, cause[1][SITE_OF_RANK]), cause[0]
+            )
             ready = group is not None and group.reached >= hlc_of_rank(cause[1])
         if not ready:
             self.postponed.add(row)
@@ -119,7 +123,9 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
     return table.encode_key(key)
 
 
-def restore_row(workspace: Workspace, table: BoundTable, key: bytes, known: Values | None = None, edit: Values | None = None) -> list[LocalChange]:
+def restore_row(
+    workspace: Workspace, table: BoundTable, key: bytes, known: Values | None = None, edit: Values | None = None
+) -> list[LocalChange]:
     """Return the changes that bring a deleted or incomplete row back whole, with `edit` applied.
 
     `known` is the row as the file last had it. It has the values whose events have left the log.
@@ -129,4 +135,6 @@ def restore_row(workspace: Workspace, table: BoundTable, key: bytes, known: Valu
         return []
     logged = store_rows.undeleted(store_rows.histories(workspace.tx, table.no, [key])[key])
     values = {**(known or {}), **logged, **stored.values, **(edit or {})}
-    return create_row(workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values})
+    return create_row(
+        workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values}
+    )

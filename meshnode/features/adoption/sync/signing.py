@@ -1,7 +1,7 @@
 """Turn captured changes into events.
 
-The store may have received events for a row since the file last saw it. The engine cannot tell that those are concurrent
-with the captured change, because it is signed afterwards. So the later write wins here, and the other becomes a conflict.
+The store may have received events for a row since the file last saw it. The captured change is signed after those, so
+the engine cannot tell that they are concurrent. The later write wins here instead, and the other becomes a conflict.
 """
 
 from __future__ import annotations
@@ -88,7 +88,9 @@ def _settle(workspace: Workspace, table: BoundTable, key: bytes, at_ms: int, *, 
     base_rows.replace(tx, row, base, outcome.base)
     pending_rows.add(tx, [row])
     for column, ours, theirs in outcome.conflicts:
-        file_conflicts.keep_value(tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms)
+        file_conflicts.keep_value(
+            tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
+        )
     return outcome.changes
 
 
@@ -147,16 +149,21 @@ class _RowSigner:
         for reference, parent in parents.items():
             own.update({k: v for k, v in self._workspace.translate(reference, parent).items() if k in read})
         carried = [name for name in read if name in table.app.columns and self._can_carry(name, own.get(name))]
+        payload: Values | None
         if stored is not None and not whole:
             payload, settled = self._changed_cells(unsigned, stored, own, carried)
         else:
             payload, settled = self._whole_row(unsigned, own, carried), carried
         values = {**base.values, **{name: own.get(name) for name in settled}}
         if stored is not None and payload is not None:  # a checkout keeps a local value until the store's changes
-            values.update({name: stored.values.get(name) if not whole else None for name in read if name not in settled})
+            values.update(
+                {name: stored.values.get(name) if not whole else None for name in read if name not in settled}
+            )
         if payload is not None:
             for reference, parent in parents.items():
-                payload.update(self._parent_cell(unsigned, reference, parent, {**values, **payload}, payload, whole=whole))
+                payload.update(
+                    self._parent_cell(unsigned, reference, parent, {**values, **payload}, payload, whole=whole)
+                )
             values.update(payload)
             self._emit(values, payload, whole=whole)
         kept = {name: value for name, value in base.kept.items() if name not in settled}
@@ -179,7 +186,9 @@ class _RowSigner:
         explicit = table.checks.defaults if table.token else ()  # a null that is left out would show as the default
         return {name: own.get(name) for name in carried if own.get(name) is not None or name in explicit}
 
-    def _changed_cells(self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]) -> tuple[Values, list[str]]:
+    def _changed_cells(
+        self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]
+    ) -> tuple[Values, list[str]]:
         """Return the cells to write, and the columns that no longer have a value of the file's own."""
         payload, defaults = {}, []
         for name in differing(own, stored.values, carried):
@@ -190,7 +199,7 @@ class _RowSigner:
             if unproven and rank is None and same_value(value, self._table.checks.defaults.get(name)):
                 defaults.append(name)
                 continue
-            rank = rank or (stored.state.tombstone if unproven else None)
+            rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
             if rank is not None and (unproven or not same_value(stored.values.get(name), self._base.values.get(name))):
                 self._conflict(name, value, rank)
                 if unproven or written_ms(rank) > self._at_ms:
@@ -199,13 +208,22 @@ class _RowSigner:
         return payload, [name for name in carried if name not in defaults]
 
     def _parent_cell(
-        self, unsigned: Unsigned, reference: Reference, parent: BaseRow | None, row: Values, payload: Values, *, whole: bool
+        self,
+        unsigned: Unsigned,
+        reference: Reference,
+        parent: BaseRow | None,
+        row: Values,
+        payload: Values,
+        *,
+        whole: bool,
     ) -> Values:
         """Return the cells that must change so that a foreign key refers to the row that it does in the file."""
         base, stored = self._base, {} if whole or self._stored is None else self._stored.values
         cells: Values = {}
         if not whole and payload.keys().isdisjoint(reference.columns):
-            if differing(stored, row, reference.columns) or (unsigned.action is Action.FOUND and (parent or reference.cell in stored)):
+            if differing(stored, row, reference.columns) or (
+                unsigned.action is Action.FOUND and (parent or reference.cell in stored)
+            ):
                 return {}
             stored = base.values if unsigned.action is Action.UPDATE else stored
         if not base.mapped.keys().isdisjoint(reference.columns):
@@ -242,12 +260,16 @@ class _RowSigner:
         return not problem
 
 
-def create_row(workspace: Workspace, table: BoundTable, stored: StoreRow | None, key: Values, cells: Values) -> list[LocalChange]:
+def create_row(
+    workspace: Workspace, table: BoundTable, stored: StoreRow | None, key: Values, cells: Values
+) -> list[LocalChange]:
     """Return the changes that make a row have exactly these cells.
 
     The delete clears what is left of an earlier row, and tells other devices that the write is not an edit of it.
     """
     tombstone = stored and stored.state.tombstone
-    cleared = stored is None or (not stored.state.exists and tombstone and tombstone[SITE_OF_RANK] == workspace.context.site)
+    cleared = stored is None or (
+        not stored.state.exists and tombstone and tombstone[SITE_OF_RANK] == workspace.context.site
+    )
     writes = [table.change(key, part) for part in limits.payloads(cells, len(table.encode_key(key)))]
     return writes if cleared else [table.change(key, None), *writes]

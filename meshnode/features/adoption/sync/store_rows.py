@@ -53,7 +53,7 @@ def load(tx: Tx, table: BoundTable, key_bytes: bytes) -> StoreRow | None:
     state = found[0]
     names = [name for name in table.cells if name in state.columns]
     where = " AND ".join(f"{quote(name)} = ?" for name in key)
-    sql = f"SELECT {', '.join([*map(quote, names), '1'][: max(len(names), 1)])} FROM main.{quote(table.text)} WHERE {where}"  # noqa: S608
+    sql = f"SELECT {', '.join(map(quote, names)) or 1} FROM main.{quote(table.text)} WHERE {where}"  # noqa: S608
     row = tx.execute(sql, tuple(key.values())).fetchone() if state.exists else None
     if row is None:
         return StoreRow(state, key, whole=False)
@@ -61,7 +61,7 @@ def load(tx: Tx, table: BoundTable, key_bytes: bytes) -> StoreRow | None:
 
 
 def _is_whole(table: BoundTable, state: RowState) -> bool:
-    """A write by the author of the delete is a new row. One by another site may be an edit that never saw the delete."""
+    """A write by the author of the delete is a new row. One by another site may be an edit that never saw it."""
     if state.tombstone is None or all(name in state.columns for name in table.app.columns):
         return True
     deleter = state.tombstone[SITE_OF_RANK]
@@ -73,7 +73,9 @@ def histories(tx: Tx, table_no: int, keys: Collection[bytes]) -> dict[bytes, lis
     events: dict[bytes, list[Event]] = {key: [] for key in keys}
     if keys:
         part = next(iter(keys)) if len(keys) == 1 else b"row_key"
-        for (data,) in tx.execute("SELECT event FROM meshnode_log WHERE table_no = ? AND instr(event, ?)", (table_no, part)):
+        for (data,) in tx.execute(
+            "SELECT event FROM meshnode_log WHERE table_no = ? AND instr(event, ?)", (table_no, part)
+        ):
             event = event_log.parse(data)
             if event.key_bytes in events:
                 events[event.key_bytes].append(event)

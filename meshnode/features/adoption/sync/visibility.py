@@ -113,7 +113,9 @@ class Visibility:
             if key != row[1]
         }
         settled = self._changes[row] > _MAX_VISITS
-        winners = {key: rival for key, rival in rivals.items() if settled or _outranks(table, (key, rival), (row[1], new))}
+        winners = {
+            key: rival for key, rival in rivals.items() if settled or _outranks(table, (key, rival), (row[1], new))
+        }
         if winners:
             key = min(winners, key=lambda key: (winners[key].order, key))
             return replace(new, hidden=_reason(table, winners[key], new), rival=key), {}
@@ -130,7 +132,11 @@ class Visibility:
                 continue
             if (standing_in := self._standing_in(reference, base)) is not None:
                 found.mapped.update(zip(reference.columns, map(standing_in.get, reference.parent_columns), strict=True))
-            elif reference.on_delete == "SET NULL" and _is_nullable(table, reference) and not table.checks.problem({**base.own, **dict.fromkeys(reference.columns)}):
+            elif (
+                reference.on_delete == "SET NULL"
+                and _is_nullable(table, reference)
+                and not table.checks.problem({**base.own, **dict.fromkeys(reference.columns)})
+            ):
                 found.mapped.update(dict.fromkeys(reference.columns))
             else:
                 found.missing.append(reference)
@@ -208,7 +214,11 @@ def _outranks(table: BoundTable, one: tuple[bytes, BaseRow], other: tuple[bytes,
     if row.unsigned is not None:
         return True
     if table.token is not None and row.claims[0] == other_row.claims[0]:
-        return (row.revived, row.values[table.token], key) < (other_row.revived, other_row.values[table.token], other_key)
+        return (row.revived, row.values[table.token], key) < (
+            other_row.revived,
+            other_row.values[table.token],
+            other_key,
+        )
     return (row.order, key) < (other_row.order, other_key)
 
 

@@ -1,0 +1,34 @@
+"""The interface through which services keep adopted files current, and its implementation for a node without any."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Protocol
+
+FLUSH_S: Final = 5.0  # how long a call waits for a file that has a backlog
+
+
+class Files(Protocol):
+    """The adopted files. Implemented by `AdoptionService` and `NoFiles`."""
+
+    async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
+        """Bring the store and the files up to date with each other. Return why a file is not, by path."""
+
+    async def primary_path(self) -> Path | None:
+        """Return the adopted file that stands for the node's database, or None."""
+
+    async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
+        """Adopt a table that the application created in the primary file, and return whether it is there."""
+
+
+class NoFiles:
+    """Nothing is adopted, or the node is open only for reading."""
+
+    async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
+        return {}
+
+    async def primary_path(self) -> Path | None:
+        return None
+
+    async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
+        return False
