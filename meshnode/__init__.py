@@ -119,8 +119,8 @@ if TYPE_CHECKING:
     from meshnode.node.threaded import BlockingIterator
 
 __all__ = [
+    "AcknowledgedView",
     "AdoptedFileView",
-    "AdoptedFileView AcknowledgedView",
     "AdoptedView",
     "AnnouncementView",
     "AskedView",
