@@ -20,6 +20,8 @@ from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+pytest_plugins = ["support.selection"]
+
 # A shell starts background jobs with SIGINT ignored, and every process below would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

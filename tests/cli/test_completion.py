@@ -27,6 +27,7 @@ from meshnode.cli.completion.words import completion_words
 from meshnode.cli.help.command_tree import build_command_tree
 
 SHELLS = ("bash", "zsh", "fish")
+INSTALLED_SHELLS = [pytest.param(shell, marks=pytest.mark.needs(shell)) for shell in SHELLS]
 WAITING_S = 3.0  # below the five seconds that a blocked call would take
 HOSTILE = "a $(touch PWNED)`touch PWNED`;touch PWNED & 'x' \"y\" \\ *"
 # The stub answers completion queries and logs all other invocations.
@@ -101,6 +102,7 @@ done
     return [answer.split("\x1f") if answer else [] for answer in ran.stdout.split("\0")[:-1]]
 
 
+@pytest.mark.needs("bash")
 def test_bash_offers_every_command_and_option(folder: Path) -> None:
     names = list(known())
     lines = [[*name.split(), last] for name in names for last in ("", "-")]
@@ -112,6 +114,7 @@ def test_bash_offers_every_command_and_option(folder: Path) -> None:
         assert sorted(options) == sorted(flag for flag, _ in known()[name].options), name
 
 
+@pytest.mark.needs("zsh")
 def test_zsh_offers_every_command_and_option(folder: Path) -> None:
     (folder / "script").write_text(script("zsh"))
     names = "\n".join(known())
@@ -129,6 +132,7 @@ done
     ]
 
 
+@pytest.mark.needs("fish")
 def test_fish_offers_every_command_and_option(folder: Path) -> None:
     (folder / "script").write_text(script("fish"))
     lines = "".join(f"meshnode {name} {last}".replace("  ", " ") + "\n" for name in known() for last in ("", "-"))
@@ -173,6 +177,7 @@ PARTIAL = {
 }
 
 
+@pytest.mark.needs("bash")
 def test_candidates_depend_on_the_partial_line(folder: Path) -> None:
     found = completed_by_bash(folder, [line.split(" ") for line in PARTIAL])
     assert {line: sorted(words) for line, words in zip(PARTIAL, found, strict=True)} == {
@@ -247,7 +252,8 @@ def test_reading_candidates_imports_few_modules() -> None:
 # --- interactive shells
 
 
-@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.needs("setsid")
+@pytest.mark.parametrize("shell", INSTALLED_SHELLS)
 def test_peer_chosen_name_is_inserted_as_one_word_and_never_run(shell: str, folder: Path, home: Path) -> None:
     (folder / "script").write_text(script(shell))
     typed = [f"meshnode --home {home} status --outp\tjsonl\r", f"meshnode --home {home} get a\tlast\r"]
@@ -295,6 +301,7 @@ def shown(terminal: int, wanted: bytes) -> None:
         text += os.read(terminal, 4096)
 
 
+@pytest.mark.needs("sh", *SHELLS)
 def test_the_manual_puts_each_script_where_its_shell_finds_it(folder: Path) -> None:
     blocks = re.findall(r"```sh\n(.*?)```", (Path(source()) / "docs/cli.md").read_text(encoding="utf-8"), re.DOTALL)
     (block,) = [block for block in blocks if "meshnode completion" in block]
@@ -316,7 +323,7 @@ async def test_command_prints_the_script(shell: str, tmp_path: Path) -> None:
     assert (printed.code, printed.out) == (0, script(shell))
 
 
-@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize("shell", INSTALLED_SHELLS)
 def test_script_has_valid_syntax(shell: str) -> None:
     assert not re.search("@[A-Z]+@", script(shell))
     subprocess.run([shell, "-n"], input=script(shell), text=True, check=True)

@@ -122,12 +122,14 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.needs("mandoc")
 def test_manual_pages_pass_lint(pages: Path) -> None:
     files = sorted(map(str, pages.iterdir()))
     judged = subprocess.run(["mandoc", "-Tlint", "-Wwarning", *files], capture_output=True, text=True)
     assert judged.stdout + judged.stderr == ""
 
 
+@pytest.mark.needs("mandoc")
 def test_manual_pages_match_the_help(pages: Path) -> None:
     for verb, _, does, *_ in COMMANDS:
         file = str(pages / f"meshnode-{verb}.1")

@@ -132,6 +132,7 @@ def test_a_program_that_systemd_would_not_run_is_refused(path: str) -> None:
         systemd().text(replace(USUAL, program=(path, *USUAL.program[1:])))
 
 
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     """systemd checks that the program exists, so a hostile path passes only if it was quoted correctly."""
     units = []

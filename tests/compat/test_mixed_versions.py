@@ -7,6 +7,8 @@ from compat.builds import PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device, python, 
 from compat.generate import ATTACH, NOTES
 from compat.test_stored_data import READ_ONLY
 
+pytestmark = pytest.mark.needs("git", "tar")
+
 
 @pytest.fixture(params=["release-first", "current-first"])
 def builds(request, build_of):

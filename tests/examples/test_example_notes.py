@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import importlib
 import time
-import tkinter as tk
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from tkinter import ttk
 from typing import Any
 
 import pytest
 from support.nodes import free_port
 from support.screen import screen
+
+tk = pytest.importorskip("tkinter", exc_type=ImportError)
+ttk = importlib.import_module("tkinter.ttk")
+
+pytestmark = pytest.mark.needs("Xvfb")
 
 PATIENCE_S = 60.0
 NEVER_FREED: list[tk.Tk] = []  # Tcl aborts if garbage collection frees a window on another thread

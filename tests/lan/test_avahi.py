@@ -8,8 +8,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.avahi import Avahi, Entry, avahi_available
-from support.lan import Lan, lan_available
+from support.avahi import Avahi, Entry
+from support.lan import Lan
 from support.lan_mesh import PORT, LanMesh, links_to, row_at
 from support.nodes import TABLE
 
@@ -17,9 +17,7 @@ from meshnode.home.directory import Home
 from meshnode.model.site import short_text
 from meshnode.net.mdns.announcement import attestation_opener, parse_txt_untrusted
 
-pytestmark = pytest.mark.skipif(
-    not (lan_available() and avahi_available()), reason="needs root, iproute2, avahi-daemon, avahi-utils and dbus"
-)
+pytestmark = pytest.mark.needs("root", "ip", "tc", "avahi-daemon", "avahi-browse", "avahi-publish", "dbus-daemon")
 
 FIRST, SECOND = 0, 1  # avahi starts before the node on the first host, and after it on the second
 

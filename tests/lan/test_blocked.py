@@ -7,14 +7,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.lan_mesh import PORT, LanMesh, eventually, links_to, row_at, started
 from support.lines import Lines
 from support.nodes import TABLE, Process
 
 from meshnode.net.mdns.discovery import UNHEARD
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 TAKEN, FREE, BLOCKED = range(3)
 QUICK = {"Pace.heard_s": 1.5, "Pace.browse_s": 2.0, "Pace.rescan_s": 0.5, "Pace.retry_cap_s": 1.0}

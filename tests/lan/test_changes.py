@@ -10,13 +10,13 @@ import time
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.lan_mesh import LanMesh, links_to, row_at
 from support.nodes import TABLE
 
 from meshnode.api.interface import Operations
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 # Detect a silent connection after 1.5 s instead of 45 s, so that failed dials soon increase the backoff.
 IMPATIENT = {"KEEP_ALIVE_S": 0.5, "SILENCE_S": 1.5, "HANDSHAKE_S": 0.5}

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.lan_mesh import LanMesh, eventually, links_to, row_at
 from support.launch import event, launch
 from support.lines import Lines
@@ -20,7 +20,7 @@ from meshnode.home.directory import Home
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag, short_text
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 NODE, MEMBER, HOSTILE = range(3)
 CPU_MOST = 0.9  # CPU seconds per second of flood; about a third is typical

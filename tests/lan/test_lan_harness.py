@@ -6,9 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from support.lan import PREFIX, Lan, lan_available, reap_orphans
+from support.lan import PREFIX, Lan, reap_orphans
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 SAY = "import socket,sys;s=socket.create_connection((sys.argv[1],9),2)"
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.lan_mesh import PORT, LanMesh, links_to, row_at
 from support.nodes import TABLE, Process
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 LEFT, MIDDLE, RIGHT, OTHER = range(4)
 FORWARD_S = 10.0  # far longer than relaying takes, far shorter than the periodic cycle that would hide a failure

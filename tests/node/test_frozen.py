@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from queue import SimpleQueue
 
+import pytest
 from support.nodes import free_port
 from support.screen import screen
 
@@ -32,7 +33,9 @@ def freeze(script: Path, folder: Path) -> Path:
     return folder / "dist" / script.stem / script.stem
 
 
+@pytest.mark.needs("Xvfb", "objdump")
 def test_a_frozen_app_syncs_with_a_regular_node(tmp_path: Path) -> None:
+    pytest.importorskip("tkinter", exc_type=ImportError)
     program = freeze(ROOT / "examples" / "notes_tk.py", tmp_path)
     assert not (program.parent / "_internal" / "meshnode" / "control").exists()  # an embedded node has no pages
     ports = {"desk": free_port(), "lap": free_port()}

@@ -11,11 +11,14 @@ from itertools import pairwise
 from pathlib import Path
 from secrets import token_hex
 
+import pytest
 from support import trace
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, changes_until, free_port, loopback
 from support.trace import Call
 
 from meshnode import Node, join
+
+pytestmark = pytest.mark.needs("strace")
 
 FRAMES = 12
 ROW_CHARACTERS = 8000  # a frame spans several datagrams

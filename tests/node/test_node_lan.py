@@ -9,13 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, take
 
 from meshnode.api.interface import Operations
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 
 def without_addresses(invite: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -34,11 +33,6 @@ enable-dbus=yes
 publish-workstation=yes
 publish-hinfo=yes
 """
-
-
-def avahi_available() -> bool:
-    """Return whether the Debian packages avahi-daemon, avahi-utils and dbus are installed."""
-    return all(shutil.which(program) for program in ("avahi-daemon", "avahi-browse", "avahi-publish", "dbus-daemon"))
 
 
 @dataclass(frozen=True, slots=True)

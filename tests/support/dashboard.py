@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future
@@ -28,7 +29,6 @@ from meshnode.control.web.dashboard import Dashboard, serve_dashboard
 from meshnode.runtime.storage import wall_ms
 from support.memory_node import SITE, MemoryNode
 
-CHROMIUM = "/usr/bin/chromium"
 PATIENCE_MS = 30_000  # timeout for page operations
 AXE_TAGS = ("wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice")
 NAMES = ("lap", "nas", "phone", "studio", "tablet", "attic", "van", "office-printer", "cellar", "garden-shed")
@@ -195,10 +195,10 @@ class Served:
 
 
 def chromium(playwright: Playwright) -> Browser:
-    """Launch Debian's Chromium. Its sandbox does not work as root."""
+    """Launch the Chromium on PATH. Its sandbox does not work as root."""
     expect.set_options(timeout=PATIENCE_MS)
     root = hasattr(os, "geteuid") and os.geteuid() == 0
-    return playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"] if root else [])
+    return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"] if root else [])
 
 
 class Watch:

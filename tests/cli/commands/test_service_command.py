@@ -17,11 +17,11 @@ from meshnode.home.lock import try_lock
 
 # The fake tool logs its arguments, and responds with the first line of `answers` that matches one of them.
 TOOL = r"""#!/bin/sh
-here=$(dirname "$0")
+here=${0%/*}
 printf '%s\n' "${0##*/} $*" >> "$here/calls"
 while IFS='|' read -r word code says; do
     case " $* " in
-    *" $word "*) [ "$code" -eq 0 ] && echo "$says" | tr ';' '\n' || echo "$says" >&2; exit "$code" ;;
+    *" $word "*) [ "$code" -eq 0 ] && (set -f; IFS=';'; printf '%s\n' $says) || echo "$says" >&2; exit "$code" ;;
     esac
 done < "$here/answers"
 exit 0

@@ -9,6 +9,11 @@ from playwright.sync_api import Browser, sync_playwright
 from support.dashboard import chromium
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if "browser" in item.fixturenames:
+        item.add_marker(pytest.mark.needs("chromium"))
+
+
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     with sync_playwright() as playwright:

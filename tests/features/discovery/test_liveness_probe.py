@@ -8,7 +8,7 @@ from ipaddress import IPv4Interface
 from typing import Any, cast
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.quic import PATIENCE_S
 from support.virtual_time import run_virtually
 
@@ -170,7 +170,7 @@ def test_a_closed_link_is_not_probed(then: str) -> None:
     run_virtually(run())
 
 
-@pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+@pytest.mark.needs("root", "ip", "tc")
 async def test_netlink_reports_an_address_change() -> None:
     with Lan(1) as lan:
         stirred = asyncio.Event()

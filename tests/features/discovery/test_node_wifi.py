@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.lan import DEVICE, Lan, lan_available
+from support.lan import DEVICE, Lan
 from support.launch import event, launch
 from support.lines import Lines
 from support.nodes import PATIENCE_S, TABLE, Process, changes_until, free_port, pair_of_homes
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 HOME, CAFE = "Home: \\ Wi-Fi", "Cafe"
 QUIET = f'disabled on {DEVICE}: connected to "{{}}", which is not in trusted_ssids'

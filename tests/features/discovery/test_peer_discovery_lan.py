@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 from support.announcer import site_key
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.launch import event
 from support.launch import launch as start
 from support.lines import Lines
 
 from meshnode.errors import CloseCode
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 EVERYBODY = [1, 2, 3]
 FIRST_LINK_S = 10.0  # from startup to connection, with no configured address

@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 
 def looked(lan: Lan, home: Path) -> dict[str, list[tuple[str, str]]]:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Config, Node
@@ -19,7 +19,7 @@ from meshnode.net.host.adapters import selection
 from meshnode.net.host.interfaces import Selection
 from meshnode.net.quic.link import Link
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 RESUMED_S = 5.0
 PORT = 4747

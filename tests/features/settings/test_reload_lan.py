@@ -5,14 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.lan import DEVICE, Lan, lan_available
+from support.lan import DEVICE, Lan
 from support.launch import launch
 from support.nodes import TABLE, Process, changes_until, free_port, pair_of_homes
 
 from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 
 async def test_discovery_interfaces_and_peers_follow_the_settings(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from support.announcer import site_key
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.launch import launch
 from support.nodes import PATIENCE_S, Process, free_port, pair_of_homes
 
@@ -20,7 +20,7 @@ from meshnode.api.views.discovery import DiscoverView
 from meshnode.net.host.interfaces import OFF_LINE
 from meshnode.net.mdns.discovery import NO_NETWORK
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 
 async def discover(lan: Lan, host: int, home: Path, *sites: str) -> Any:

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 from support.announcer import boot_of, site_key
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.launch import event
 from support.launch import launch as start
 from support.lines import Lines
 
 from meshnode.net.mdns.discovery import ONLY_LOOPBACK
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 EVERYBODY = [1, 2, 3]
 

@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 
 import pytest
-from support.lan import Lan, lan_available
+from support.lan import Lan
 from support.quic import ALICE, BOB, FAST, PATIENCE_S, Station, identity
 
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import Endpoint, Link
 
-pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 POURED = 2_000_000  # bytes; fits in a connection's window
 RESUMED_S = 5.0

@@ -1,0 +1,51 @@
+"""A pytest plugin that implements the `slow` and `needs` markers and chooses the number of workers."""
+
+from __future__ import annotations
+
+import os
+import shutil
+
+import pytest
+
+QUICK = "not slow"
+WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
+MAX_WORKERS = 8  # every worker imports the whole suite
+
+
+def has_paths(config: pytest.Config) -> bool:
+    return config.args_source is pytest.Config.ArgsSource.ARGS
+
+
+def is_available(requirement: str) -> bool:
+    """Return whether a requirement is met: `root`, or the name of a program on PATH."""
+    if requirement == "root":
+        return os.name == "posix" and os.geteuid() == 0
+    return shutil.which(requirement) is not None
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Select the quick tests, unless the command line has paths, `-m` or `-k`."""
+    if not (has_paths(config) or config.option.markexpr or config.option.keyword):
+        config.option.markexpr = QUICK
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    return ["quick tests only; run the others with `pytest -m slow`"] if config.option.markexpr == QUICK else []
+
+
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Use no workers for a single file, so that it starts at once and `-s` works."""
+    if has_paths(config) and len(config.args) == 1 and not os.path.isdir(config.args[0]):
+        return 0
+    return min(WORKERS_PER_CORE * (os.cpu_count() or 1), MAX_WORKERS)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` is applied
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark tests with requirements as slow, and skip those whose requirements are not met."""
+    for item in items:
+        requirements = [name for mark in item.iter_markers("needs") for name in mark.args]
+        if requirements:
+            item.add_marker(pytest.mark.slow)
+        if missing := [name for name in requirements if not is_available(name)]:
+            item.add_marker(pytest.mark.skip(reason=f"needs {', '.join(missing)}"))
