@@ -1,4 +1,4 @@
-"""pytest plugin of `.ci/run`: what was skipped, or expected to fail and did, is a failure."""
+"""A pytest plugin for `.ci/run` that reports skipped and xfailed tests as failures."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ Report = pytest.TestReport | pytest.CollectReport
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, Report, Report]:
-    """A test, or its set-up."""
-    return _strict((yield))
+    """Fail a test that was skipped, including during its setup."""
+    return _fail_if_skipped((yield))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report() -> Generator[None, Report, Report]:
-    """A whole module."""
-    return _strict((yield))
+    """Fail a module that was skipped during collection."""
+    return _fail_if_skipped((yield))
 
 
-def _strict(report: Report) -> Report:
+def _fail_if_skipped(report: Report) -> Report:
     if report.skipped:
         report.outcome = "failed"
-        vars(report).pop("wasxfail", None)  # or the run's exit code would forgive it
+        vars(report).pop("wasxfail", None)  # otherwise pytest would still exit with 0
         report.longrepr = f"skipped: {report.longrepr}"
     return report
