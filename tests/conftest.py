@@ -1,4 +1,4 @@
-"""Make tests/support importable as `support`, make Hypothesis repeatable, and let Ctrl-C reach child processes."""
+"""Shared pytest setup: the `support` package, repeatable randomness, Ctrl-C handling and common fixtures."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.fixture(autouse=True, scope="session")
-def known_kinds_of_notices() -> Iterator[None]:
-    """Nothing is surfaced under a name that `notices --kind` would refuse."""
+def check_notice_kinds() -> Iterator[None]:
+    """Fail if a notice is recorded with a kind that `notices --kind` would reject."""
     add = NoticeBuffer.add
 
-    def checked(book: NoticeBuffer, kind: str, *rest: Any, **named: Any) -> None:
+    def checked(buffer: NoticeBuffer, kind: str, *args: Any, **kwargs: Any) -> None:
         assert kind in NOTICE_KINDS, f"model/notice_kinds.py does not have {kind}"
-        add(book, kind, *rest, **named)
+        add(buffer, kind, *args, **kwargs)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(NoticeBuffer, "add", checked)
@@ -61,7 +61,7 @@ def known_kinds_of_notices() -> Iterator[None]:
 
 @pytest.fixture
 def cheap_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is under a passphrase costs a thousandth of a second to open, here and in the commands that are forked."""
+    """Lower the scrypt cost to about a millisecond, in this process and in forked commands."""
     from support.fork_server import SCRYPT_COST
 
     cost = 1 << 4
@@ -70,6 +70,6 @@ def cheap_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def soon_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who was refused for a reason that lasts dials again after a second, not after half a minute."""
+def fast_redial(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Redial after a persistent refusal in one second instead of 30."""
     monkeypatch.setattr(dial_plan, "DialPolicy", partial(dial_plan.DialPolicy, lasting_s=1.0))

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 from support.command import Result, meshnode, meshnode_afresh, run_code, start
+from support.keyrings import ring
 from support.nodes import Process, free_port, loopback
-from support.rings import ring
 
 from meshnode import Home, Node
 from meshnode.errors import ConfigError, IdentityError, UsageError
@@ -175,7 +175,7 @@ async def test_unavailable_passphrase_leaves_no_home(tmp_path: Path, flags: list
 
 async def test_keyring_avoids_the_prompt(tmp_path: Path) -> None:
     home, file = tmp_path / "n", tmp_path / "ring"
-    env = ring("FileRing", file)
+    env = ring("FileKeyring", file)
     assert (await meshnode("init", home=home)).code == 0
     done = await said("identity", "protect", "--keyring", home=home, env=env)
     assert (done.code, "system keyring" in done.out) == (0, True), done
@@ -183,7 +183,7 @@ async def test_keyring_avoids_the_prompt(tmp_path: Path) -> None:
     assert json.loads(file.read_text()) == {f"meshnode/{site}": SAID}
     assert (await meshnode("invite", home=home, env=env)).code == 0
     assert (await said("invite", home=home)).code == 0  # the passphrase still works
-    without = await meshnode("invite", home=home, env=ring("LockedRing", file))
+    without = await meshnode("invite", home=home, env=ring("LockedKeyring", file))
     assert (without.code, "dismissed" in without.err, "--passphrase-fd" in without.err) == (1, True, True)
     file.unlink()
     lost = await meshnode("invite", home=home, env=env)
@@ -197,7 +197,7 @@ async def test_keyring_avoids_the_prompt(tmp_path: Path) -> None:
     assert (await meshnode("invite", home=home)).code == 0
 
 
-@pytest.mark.parametrize(("name", "says"), [("LockedRing", "dismissed"), ("ForgetfulRing", "read back")])
+@pytest.mark.parametrize(("name", "says"), [("LockedKeyring", "dismissed"), ("NonPersistentKeyring", "read back")])
 async def test_keyring_that_fails_to_store_changes_nothing(tmp_path: Path, name: str, says: str) -> None:
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
     before = (tmp_path / "n" / "site.key").read_bytes()

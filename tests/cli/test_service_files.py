@@ -12,7 +12,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from support.service_words import line_of, systemd_words, windows_words
+from support.service_parsers import line_of, systemd_words, windows_words
 
 from meshnode.cli.service.description import Service, parse_service, program_command
 from meshnode.cli.service.installer import inspect

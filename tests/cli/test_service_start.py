@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.command import TIMEOUT_S, environment, meshnode
-from support.service_words import line_of, systemd_words
+from support.service_parsers import line_of, systemd_words
 
 from meshnode.cli.sd_notify import notify
 

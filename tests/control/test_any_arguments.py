@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from starlette.types import Message
-from support.api import Answer, Judge
+from support.api import Answer, ResponseValidator
 from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, loopback
 
 from meshnode import Node
@@ -165,7 +165,7 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Ru
 def test_operation_responds_as_documented_to_any_arguments(name: str, asked: tuple[asyncio.Runner, Node]) -> None:
     runner, node = asked
     operation = ROUTES[f"/v1/{name}"]
-    judge = Judge(json.loads(document_bytes()))
+    judge = ResponseValidator(json.loads(document_bytes()))
 
     @settings(max_examples=EXAMPLES, deadline=None)
     @given(asking(operation.takes), st.booleans())

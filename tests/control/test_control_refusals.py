@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from starlette.types import ASGIApp, Message
-from support.api import Answer, Api, Judge
+from support.api import Answer, Api, ResponseValidator
 from support.memory_node import MemoryNode
 
 from meshnode.control import connection, http_server, request_parser
@@ -25,7 +25,7 @@ from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 
-JUDGE = Judge(json.loads(document_bytes()))
+JUDGE = ResponseValidator(json.loads(document_bytes()))
 STATUS = b"GET /v1/status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 
 

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from support.api import Api, Judge
+from support.api import Api, ResponseValidator
 from support.memory_node import MemoryNode
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_of_homes
 
@@ -28,7 +28,7 @@ class Asker:
     """Calls operations by POST, and by GET where supported, and records which were called."""
 
     def __init__(self, api: Api) -> None:
-        self.judge = Judge(json.loads(document_bytes()))
+        self.judge = ResponseValidator(json.loads(document_bytes()))
         self.asked: set[str] = set()
         self._api = api
 

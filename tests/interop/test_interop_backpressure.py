@@ -40,7 +40,7 @@ ENOUGH_BYTES = 4 * 2**20  # this much unsent data means that flow control is blo
 STILL_S = 0.3  # reconnect after this long without progress
 
 
-class Standing:
+class StallingNode:
     """A node subprocess, and an independent peer in its mesh."""
 
     def __init__(self, process: asyncio.subprocess.Process, port: int, peer: Foreigner) -> None:
@@ -55,9 +55,9 @@ class Standing:
 
 
 @asynccontextmanager
-async def standing_node(home: Path) -> AsyncIterator[Standing]:
+async def stalling_node(home: Path) -> AsyncIterator[StallingNode]:
     """Run a node whose writer can be blocked."""
-    script = Path(__file__).parent.parent / "support" / "standing_node.py"
+    script = Path(__file__).parent.parent / "support" / "stalling_node.py"
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         str(script),
@@ -72,7 +72,7 @@ async def standing_node(home: Path) -> AsyncIterator[Standing]:
         port, invite = (await process.stdout.readline()).decode().split()
         peer = Foreigner.create()
         await pair(peer, int(port), invite)
-        yield Standing(process, int(port), peer)
+        yield StallingNode(process, int(port), peer)
         process.stdin.close()
         async with asyncio.timeout(PATIENCE_S):
             assert await process.wait() == 0
@@ -117,7 +117,7 @@ async def pour(link: Link, events: list[bytes]) -> tuple[int, int]:
 
 
 async def test_flooding_a_blocked_writer_uses_bounded_memory(tmp_path: Path) -> None:
-    async with standing_node(tmp_path) as node:
+    async with stalling_node(tmp_path) as node:
         event = node.peer.event({"id": "large"}, {"title": TITLE})
         async with node.peer.greeted(node.port):
             pass
@@ -141,7 +141,7 @@ async def test_flooding_a_blocked_writer_uses_bounded_memory(tmp_path: Path) -> 
         assert await goes_on(node, event), "what was held back is taken in when the writer goes on"
 
 
-async def goes_on(node: Standing, event: bytes) -> bool:
+async def goes_on(node: StallingNode, event: bytes) -> bool:
     """Return whether the node acknowledges an event after finishing the work of earlier connections."""
     async with asyncio.timeout(PATIENCE_S):
         while True:

@@ -105,7 +105,7 @@ async def _read(reader: asyncio.StreamReader, method: str, lines: int) -> Answer
     return Answer(head.status_code, headers, body)
 
 
-class Judge:
+class ResponseValidator:
     """Checks responses against the OpenAPI document with an independent JSON Schema validator."""
 
     def __init__(self, document: Mapping[str, Any]) -> None:

@@ -18,7 +18,7 @@ from meshnode.bench.process import cpu_s, family
 from meshnode.home.directory import Home
 from support.nodes import PATIENCE_S, TABLE, Process, note
 
-LOOK_S = 0.002  # polling interval
+POLL_S = 0.002  # polling interval
 _ROWS = f"SELECT count(*) FROM {TABLE} WHERE id >= ? AND id < ?"
 PAUSE_S = 0.05  # seconds between an arrival and the next write
 
@@ -87,12 +87,12 @@ async def catch_up(a: Process, b: Process, rows: int, *, live: bool = True) -> C
         used = family_cpu_s(a.pid), family_cpu_s(b.pid)
         await b.client.set_online(True)
         while not any(peer.linked for peer in await b.client.peers()):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         begun = time.perf_counter()
         writing = asyncio.create_task(_write_on(a, seen, result) if live else asyncio.sleep(0))
         async with asyncio.timeout(10 * PATIENCE_S):
             while number(seen, _ROWS, str(note(0).key["id"]), str(note(rows).key["id"])) < rows:  # noqa: ASYNC110
-                await asyncio.sleep(10 * LOOK_S)
+                await asyncio.sleep(10 * POLL_S)
         result.seconds = time.perf_counter() - begun
         writing.cancel()
         await asyncio.wait([writing])
@@ -108,7 +108,7 @@ async def _write_on(a: Process, seen: sqlite3.Connection, result: CatchUp) -> No
         begun = time.perf_counter()
         await a.client.put(TABLE, {"id": key}, {"title": "one row"})
         while not number(seen, f"SELECT count(*) FROM {TABLE} WHERE id = ?", key):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         result.late_ms.append((time.perf_counter() - begun) * 1000)
         written += 1
         await asyncio.sleep(PAUSE_S)

@@ -51,11 +51,11 @@ async def start_afresh(*arguments: str, home: Path, env: Mapping[str, str] | Non
     )
 
 
-def environment(besides: Mapping[str, str] | None = None) -> dict[str, str]:
+def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the environment for a command."""
     common = {name: value for name, value in os.environ.items() if name != "MESHNODE_HOME"}
     common["MESHNODE_DEBUG"] = "1"  # print a traceback on internal errors
-    return common | dict(besides or {})
+    return common | dict(extra or {})
 
 
 async def run_code(code: str, *arguments: str) -> Result:

@@ -29,7 +29,7 @@ from meshnode.control.web.dashboard import Dashboard, serve_dashboard
 from meshnode.runtime.storage import wall_ms
 from support.memory_node import SITE, MemoryNode
 
-PATIENCE_MS = 30_000  # timeout for page operations
+TIMEOUT_MS = 30_000  # timeout for page operations
 AXE_TAGS = ("wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice")
 NAMES = ("lap", "nas", "phone", "studio", "tablet", "attic", "van", "office-printer", "cellar", "garden-shed")
 
@@ -154,9 +154,9 @@ class Served:
             self._thread.join(20)
             self._loop.close()
 
-    def way_in(self) -> str:
+    def login_url(self) -> str:
         """Return a single-use login URL."""
-        return self.do(self._let_in())
+        return self.do(self._create_login_url())
 
     def do(self, work: Any) -> Any:
         """Run a coroutine in the node's loop and return its result."""
@@ -172,9 +172,9 @@ class Served:
 
     @property
     def origin(self) -> str:
-        return self.way_in().partition("/enter")[0]
+        return self.login_url().partition("/enter")[0]
 
-    async def _let_in(self) -> str:
+    async def _create_login_url(self) -> str:
         assert self._dashboard is not None
         return self._dashboard.grant_access()[0].url
 
@@ -196,12 +196,12 @@ class Served:
 
 def chromium(playwright: Playwright) -> Browser:
     """Launch the Chromium on PATH. Its sandbox does not work as root."""
-    expect.set_options(timeout=PATIENCE_MS)
+    expect.set_options(timeout=TIMEOUT_MS)
     root = hasattr(os, "geteuid") and os.geteuid() == 0
     return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"] if root else [])
 
 
-class Watch:
+class ErrorRecorder:
     """Records console warnings and errors, uncaught exceptions and cross-origin requests."""
 
     def __init__(self, context: BrowserContext) -> None:
@@ -227,16 +227,16 @@ class Watch:
 
 
 @contextmanager
-def visiting(browser: Browser, served: Served, **options: Any) -> Iterator[tuple[Page, Watch]]:
-    """Yield a logged-in page in a new browser context. Fail if `Watch` recorded a problem."""
+def visiting(browser: Browser, served: Served, **options: Any) -> Iterator[tuple[Page, ErrorRecorder]]:
+    """Yield a logged-in page in a new browser context. Fail if `ErrorRecorder` recorded a problem."""
     context = browser.new_context(**options)
-    context.set_default_timeout(PATIENCE_MS)
-    watch = Watch(context)
+    context.set_default_timeout(TIMEOUT_MS)
+    watch = ErrorRecorder(context)
     try:
-        way_in = served.way_in()
-        watch.at(way_in.partition("/enter")[0])
+        login_url = served.login_url()
+        watch.at(login_url.partition("/enter")[0])
         page = context.new_page()
-        page.goto(way_in)
+        page.goto(login_url)
         page.wait_for_url("**/")
         page.wait_for_selector("h1")
         yield page, watch

@@ -92,7 +92,7 @@ class Server:
         pid = os.fork()
         if pid == 0:
             connection.close()
-            self._leave()
+            self._release()
             for number, stream in enumerate(streams):
                 os.dup2(stream, number)
                 os.close(stream)
@@ -116,7 +116,7 @@ class Server:
                 with connection, suppress(OSError):  # the client may have disconnected
                     connection.sendall(b"%d\n" % os.waitstatus_to_exitcode(status))
 
-    def _leave(self) -> None:
+    def _release(self) -> None:
         """Release the server's signal handler and descriptors in the child."""
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -127,7 +127,7 @@ class Server:
             connection.close()
 
 
-def become(request: dict[str, Any]) -> None:
+def run_request(request: dict[str, Any]) -> None:
     """Run one command line as `python -m meshnode` does, or some code as `python -c` does."""
     os.setsid()  # never prompt on the developer's terminal
     os.chdir(request["folder"])
@@ -151,6 +151,6 @@ def become(request: dict[str, Any]) -> None:
 
 if __name__ == "__main__":
     preload()
-    wanted = Server(sys.argv[1]).run()
-    if wanted is not None:
-        become(wanted)
+    request = Server(sys.argv[1]).run()
+    if request is not None:
+        run_request(request)

@@ -26,23 +26,23 @@ STREAM_BYTES = 1 << 16  # output buffered before the command blocks
 class Running:
     """A running command, with the interface of `asyncio.subprocess.Process`."""
 
-    def __init__(self, pid: int, told: asyncio.StreamReader, telling: asyncio.StreamWriter) -> None:
+    def __init__(self, pid: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.pid = pid
         self.returncode: int | None = None
         self.stdin: asyncio.StreamWriter | None = None
         self.stdout: asyncio.StreamReader | None = None
         self.stderr: asyncio.StreamReader | None = None
         self._transports: list[asyncio.BaseTransport] = []
-        self._telling = telling
-        self._ended = asyncio.create_task(self._end(told))
+        self._server_writer = writer
+        self._ended = asyncio.create_task(self._wait_for_exit(reader))
 
     async def wait(self) -> int:
         """Return the exit code, or the negated signal number if the process was killed."""
         return await asyncio.shield(self._ended)
 
-    async def communicate(self, said: bytes | None = None) -> tuple[bytes, bytes]:
-        """Write `said` to stdin, close it, and return (stdout, stderr) after the process exits."""
-        _, out, err = await asyncio.gather(self._say(said), _rest(self.stdout), _rest(self.stderr))
+    async def communicate(self, data: bytes | None = None) -> tuple[bytes, bytes]:
+        """Write `data` to stdin, close it, and return (stdout, stderr) after the process exits."""
+        _, out, err = await asyncio.gather(self._write_stdin(data), _read_all(self.stdout), _read_all(self.stderr))
         await self.wait()
         return out, err
 
@@ -60,7 +60,7 @@ class Running:
         """Close the pipes and the server connection."""
         for transport in self._transports:
             transport.close()
-        self._telling.close()
+        self._server_writer.close()
 
     async def connect(self, streams: Sequence[int | None]) -> None:
         """Wrap the parent's pipe ends in asyncio streams."""
@@ -72,17 +72,17 @@ class Running:
         if stderr is not None:
             self.stderr = await self._reader(stderr)
 
-    async def _end(self, told: asyncio.StreamReader) -> int:
-        self.returncode = int(await told.readline())
-        self._telling.close()
+    async def _wait_for_exit(self, reader: asyncio.StreamReader) -> int:
+        self.returncode = int(await reader.readline())
+        self._server_writer.close()
         return self.returncode
 
-    async def _say(self, said: bytes | None) -> None:
+    async def _write_stdin(self, data: bytes | None) -> None:
         if self.stdin is None:
             return
         with suppress(BrokenPipeError, ConnectionResetError):
-            if said:
-                self.stdin.write(said)
+            if data:
+                self.stdin.write(data)
                 await self.stdin.drain()
         self.stdin.close()
 
@@ -103,7 +103,7 @@ class Running:
         return asyncio.StreamWriter(transport, protocol, None, loop)
 
 
-async def _rest(stream: asyncio.StreamReader | None) -> bytes:
+async def _read_all(stream: asyncio.StreamReader | None) -> bytes:
     return b"" if stream is None else await stream.read()
 
 
@@ -152,8 +152,8 @@ async def fork(
     for end, _, made in ends:
         if made:
             os.close(end)
-    told, telling = await asyncio.open_connection(sock=connection)
-    running = Running(int(await told.readline()), told, telling)
+    reader, writer = await asyncio.open_connection(sock=connection)
+    running = Running(int(await reader.readline()), reader, writer)
     await running.connect([ours for _, ours, _ in ends])
     return running
 

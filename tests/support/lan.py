@@ -256,14 +256,14 @@ def _finish(program: subprocess.Popen[Any]) -> None:
 
 
 def _ip(*arguments: str) -> str:
-    return _done("ip", *arguments)
+    return _run_checked("ip", *arguments)
 
 
 def _tc(namespace: str, arguments: str) -> None:
-    _done("tc", "-n", namespace, *arguments.split())
+    _run_checked("tc", "-n", namespace, *arguments.split())
 
 
-def _done(*command: str) -> str:
+def _run_checked(*command: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")

@@ -17,7 +17,7 @@ from support.lan import Lan
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, loopback
 
 PORT = 4747
-LOOK_S = 0.02  # polling interval
+POLL_S = 0.02  # polling interval
 TUNED = Path(__file__).with_name("tuned.py")
 # Detect a silent connection after 3 s instead of 45 s.
 IMPATIENT = {"KEEP_ALIVE_S": 1.0, "SILENCE_S": 3.0}
@@ -75,7 +75,7 @@ async def eventually(holds: Callable[[], Awaitable[bool]], seconds: float = PATI
     started = time.monotonic()
     async with asyncio.timeout(seconds):
         while not await holds():  # noqa: ASYNC110 - another process has no event to wait for
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
     return time.monotonic() - started
 
 

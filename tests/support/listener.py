@@ -18,7 +18,7 @@ from support.announcer import say
 from support.lines import stdin_lines
 
 
-class Ear(asyncio.DatagramProtocol):
+class PacketReporter(asyncio.DatagramProtocol):
     """Reports each packet's sender, whether it is a query, and the names that it announces or withdraws."""
 
     def datagram_received(self, data: bytes, address: tuple[Any, ...]) -> None:
@@ -37,12 +37,12 @@ class Ear(asyncio.DatagramProtocol):
 
 
 async def main(options: dict[str, Any]) -> None:
-    ear = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    ear.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    ear.bind(("", MDNS_PORT))
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sock.bind(("", MDNS_PORT))
     membership = socket.inet_aton(GROUP_V4) + socket.inet_aton(options["address"])
-    ear.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
-    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(Ear, sock=ear)
+    sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(PacketReporter, sock=sock)
     say("started")
     async for _ in stdin_lines():
         pass

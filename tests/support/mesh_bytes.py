@@ -8,7 +8,7 @@ from pathlib import Path
 
 from meshnode.model.event import Event
 from meshnode.wire.frames import FEATURES, Batch, encode_frame
-from support.timed_mesh import Carried, TimedMesh, full, write_batch
+from support.timed_mesh import TimedMesh, Traffic, full, write_batch
 
 NODES = 8
 SETTLED_MS = 300_000  # virtual time for an idle mesh to settle
@@ -24,15 +24,15 @@ class Measured:
     """The measurements of one run."""
 
     events: Sequence[Sequence[bytes]]  # grouped by write
-    carried: Carried  # traffic up to the end of the last write
-    afterwards: Carried  # traffic until the mesh settled
+    carried: Traffic  # traffic up to the end of the last write
+    afterwards: Traffic  # traffic until the mesh settled
 
-    def over_events(self, carried: Carried | None = None) -> float:
+    def over_events(self, carried: Traffic | None = None) -> float:
         """Return the ratio of total traffic to sending the raw events once to each peer."""
         needed = sum(len(event) for write in self.events for event in write)
         return (carried or self.afterwards).total / needed / (NODES - 1)
 
-    def over_batches(self, carried: Carried | None = None) -> float:
+    def over_batches(self, carried: Traffic | None = None) -> float:
         """Return the ratio of total traffic to sending one uncompressed batch per write to each peer."""
         needed = sum(batch_bytes(write) for write in self.events)
         return (carried or self.afterwards).total / needed / (NODES - 1)

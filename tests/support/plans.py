@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 from hypothesis import strategies as st
 
-from support.judge import judge_of
 from support.laws import numbers, pick
+from support.sqlite_oracle import oracle_for
 
 T = TypeVar("T")
 Step = tuple[Any, ...]
@@ -128,7 +128,7 @@ def _schema(chooser: random.Random) -> Schema:
 
 def keys_of(schema: Schema) -> tuple[Mapping[str, Any], ...]:
     """Return candidate row keys: three valid ones, followed by some that may be invalid."""
-    judge = judge_of("t", schema.statements("t"))
+    judge = oracle_for("t", schema.statements("t"))
     tried = [dict(zip(judge.key, values, strict=True)) for values in product(KEY_VALUES, repeat=len(judge.key))]
     fit, unfit = [each for each in tried if judge.resolves(each)], [each for each in tried if not judge.resolves(each)]
     return (*fit[:3], *unfit[:2], *ODD_KEYS[:3])

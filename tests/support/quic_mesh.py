@@ -12,7 +12,7 @@ from meshnode.codec.framing import FrameReader
 from meshnode.net.quic.link import Link
 from support.mesh_bytes import BATCH_EVENTS, Measured, title
 from support.nodes import KEY, PATIENCE_S, TABLE, free_port, linked, loopback, until
-from support.timed_mesh import Carried
+from support.timed_mesh import Traffic
 
 SINGLE_EVERY_S = 1.0
 BATCHES = 8
@@ -44,10 +44,10 @@ async def _knows_all_links(node: Node, count: int) -> bool:
 
 
 @contextmanager
-def counted() -> Iterator[Callable[[], Carried]]:
+def counted() -> Iterator[Callable[[], Traffic]]:
     """Count the frames that all nodes in this process send within the block."""
     readers: dict[tuple[Link, str], FrameReader] = {}
-    found = Carried()
+    found = Traffic()
     originals = {name: getattr(Link, name) for name in ("send_control", "send_events")}
 
     def counting(name: str) -> Callable[[Link, bytes], None]:
@@ -58,8 +58,8 @@ def counted() -> Iterator[Callable[[], Carried]]:
 
         return send
 
-    def so_far() -> Carried:
-        return Carried(found.frames.copy(), found.bytes.copy())
+    def so_far() -> Traffic:
+        return Traffic(found.frames.copy(), found.bytes.copy())
 
     for name in originals:
         setattr(Link, name, counting(name))

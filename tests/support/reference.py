@@ -29,7 +29,7 @@ class Fact:
 
 
 class Table(Protocol):
-    """The model's interface to a SQL table, implemented with SQLite in `support.judge`."""
+    """The model's interface to a SQL table, implemented with SQLite in `support.sqlite_oracle`."""
 
     @property
     def columns(self) -> Iterable[str]: ...  # excluding key columns

@@ -24,11 +24,11 @@ from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import queries
 from support.engines import MemoryBench
-from support.judge import Judge, judge_of
 from support.mesh_context import START_MS
 from support.plans import SCHEMAS, TABLES, Plan, Schema, Step, Stop, Write, batches, keys_of
 from support.records import site_key
 from support.reference import Clock, Fact, Key, Rank, Row, identity, rows_of
+from support.sqlite_oracle import SqliteOracle, oracle_for
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ class Run:
         self.bench.time.now_ms = START_MS + OWN_MS
         self.events: dict[bytes, Event] = {}  # everything that was ever delivered or written
         self.facts: dict[bytes, Fact] = {}  # the events that the node retained
-        self.tables: dict[str, Judge | None] = {}  # registered tables; None while missing or unusable
+        self.tables: dict[str, SqliteOracle | None] = {}  # registered tables; None while missing or unusable
         self.horizons: dict[str, Clock] = dict.fromkeys(TABLES, (0, 0))
         self.given: dict[str, dict[Key, Row]] = {table: {} for table in TABLES}
         self.forgotten: set[tuple[str, Key]] = set()
@@ -219,7 +219,7 @@ class Run:
         """Reload the table's definition from SQLite."""
         sql = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND type IN ('table', 'trigger') ORDER BY type"
         statements = tuple(each for (each,) in self.bench.sql(sql, table))
-        judge = judge_of(table, statements) if statements else None
+        judge = oracle_for(table, statements) if statements else None
         self.tables[table] = judge if judge is not None and judge.usable else None
 
     # --- invariants
@@ -261,13 +261,13 @@ def _look(tx: Tx, schema: str, name: str) -> tuple[dict[Key, list[tuple[str, str
     return rows, queries.row_counts(tx, table.destination), table.digest()[0]
 
 
-def _digest_of(rows: Iterable[Row], judge: Judge) -> bytes:
+def _digest_of(rows: Iterable[Row], judge: SqliteOracle) -> bytes:
     """Compute the table digest (profile §5.8) independently with cbor2, whose key order matches §2."""
     pairs = {cbor2.dumps(row.key, canonical=True): [row.key, _stored(row, judge)] for row in rows}
     return blake3(cbor2.dumps([pairs[key] for key in sorted(pairs)], canonical=True)).digest()
 
 
-def _stored(row: Row, judge: Judge) -> dict[str, Any]:
+def _stored(row: Row, judge: SqliteOracle) -> dict[str, Any]:
     return {name: judge.stored(name, value) for name, value in row.values(judge).items()}
 
 

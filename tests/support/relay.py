@@ -16,7 +16,7 @@ HOST = "127.0.0.1"
 
 
 @dataclass
-class Weather:
+class Conditions:
     """Network conditions, which can be changed while the relay runs."""
 
     loss: float = 0.0  # fraction of datagrams dropped, each way
@@ -27,8 +27,8 @@ class Weather:
 class Relay:
     """Forwards datagrams between one client and `target`."""
 
-    def __init__(self, target: Address, weather: Weather, seed: int) -> None:
-        self.weather = weather
+    def __init__(self, target: Address, conditions: Conditions, seed: int) -> None:
+        self.conditions = conditions
         self.lost = 0
         self.carried = 0
         self._target = target
@@ -75,11 +75,11 @@ class Relay:
         self._carry(data, to_target=False)
 
     def _carry(self, data: bytes, *, to_target: bool) -> None:
-        if len(data) > self.weather.carries or self._source.random() < self.weather.loss:
+        if len(data) > self.conditions.carries or self._source.random() < self.conditions.loss:
             self.lost += 1
             return
         self.carried += 1
-        asyncio.get_running_loop().call_later(self.weather.delay_s, self._deliver, data, to_target)
+        asyncio.get_running_loop().call_later(self.conditions.delay_s, self._deliver, data, to_target)
 
     def _deliver(self, data: bytes, to_target: bool) -> None:
         if self._closed:
@@ -99,9 +99,9 @@ class _Protocol(asyncio.DatagramProtocol):
 
 
 @asynccontextmanager
-async def relay(port: int, weather: Weather | None = None, *, seed: int = 1) -> AsyncIterator[Relay]:
+async def relay(port: int, conditions: Conditions | None = None, *, seed: int = 1) -> AsyncIterator[Relay]:
     """Run a relay in front of a loopback port."""
-    opened = Relay((HOST, port), weather or Weather(), seed)
+    opened = Relay((HOST, port), conditions or Conditions(), seed)
     await opened.open()
     try:
         yield opened

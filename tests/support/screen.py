@@ -26,8 +26,8 @@ def screen(width: int = 1920, height: int = 1080) -> Iterator[str]:
     server = subprocess.Popen(command, pass_fds=[writing], stderr=subprocess.DEVNULL)
     try:
         os.close(writing)
-        with os.fdopen(reading) as told:
-            number = told.readline().strip()  # written once Xvfb is ready; empty if it failed to start
+        with os.fdopen(reading) as pipe:
+            number = pipe.readline().strip()  # written once Xvfb is ready; empty if it failed to start
         assert number, "Xvfb did not start"
         yield f":{number}"
     finally:

@@ -29,7 +29,7 @@ RATE = 1000  # announcements per second
 TTL_S = 4500
 MANY = 130  # addresses per datagram, within the limit of 8,966 bytes
 PREPARED = 5000  # distinct announcements
-LIE_PORT = 5999  # announced for non-members; does not match the member's attestation
+FORGED_PORT = 5999  # announced for non-members; does not match the member's attestation
 MEMBER_PORT = 4747  # matches the member's attestation
 
 
@@ -61,68 +61,68 @@ def texts(site: bytes, tag: str, attestation: bytes) -> list[bytes]:
     return [b"v=1", b"tag=" + tag.encode(), b"site=" + site.hex().encode(), b"att=" + attestation]
 
 
-def lies(options: dict[str, Any], chance: random.Random) -> Iterator[bytes]:
+def forged_announcements(options: dict[str, Any], rng: random.Random) -> Iterator[bytes]:
     """Yield distinct forged announcements forever, cycling through the kinds."""
     tag, here = options["mesh_tag"], options["address"]
-    strangers = [SiteKey.from_seed(chance.randbytes(32)) for _ in range(500)]
+    non_members = [SiteKey.from_seed(rng.randbytes(32)) for _ in range(500)]
     number = 0
     while True:
         number += 1
-        stranger = chance.choice(strangers)
-        attestation = seal_record(stranger, bytes(16), EndpointAttestation(LIE_PORT, bytes(8), number))
-        site = chance.randbytes(16)
+        non_member = rng.choice(non_members)
+        attestation = seal_record(non_member, bytes(16), EndpointAttestation(FORGED_PORT, bytes(8), number))
+        site = rng.randbytes(16)
         # Unknown sites, with a well-formed attestation and with a random one.
-        yield announcement(f"s{number}", LIE_PORT, [here], texts(stranger.site, tag, attestation))
-        yield announcement(f"r{number}", LIE_PORT, [here], texts(site, tag, chance.randbytes(150)))
+        yield announcement(f"s{number}", FORGED_PORT, [here], texts(non_member.site, tag, attestation))
+        yield announcement(f"r{number}", FORGED_PORT, [here], texts(site, tag, rng.randbytes(150)))
         # A member's old attestation, replayed with the wrong port and with this host's address.
-        told = texts(bytes.fromhex(options["site"]), tag, bytes.fromhex(options["attestation"]))
-        yield announcement(f"m{number}", LIE_PORT, [here], told)
-        yield announcement(f"h{number}", MEMBER_PORT, [here], told)
+        replayed = texts(bytes.fromhex(options["site"]), tag, bytes.fromhex(options["attestation"]))
+        yield announcement(f"m{number}", FORGED_PORT, [here], replayed)
+        yield announcement(f"h{number}", MEMBER_PORT, [here], replayed)
         # A TXT record that fills the datagram, then as many addresses as fit.
-        yield announcement(f"t{number}", LIE_PORT, [here], [chance.randbytes(255) for _ in range(30)])
-        many = [f"10.{chance.randrange(256)}.{chance.randrange(256)}.{last}" for last in range(MANY)]
-        yield announcement(f"a{number}", LIE_PORT, [here, *many], texts(stranger.site, tag, attestation))
+        yield announcement(f"t{number}", FORGED_PORT, [here], [rng.randbytes(255) for _ in range(30)])
+        many = [f"10.{rng.randrange(256)}.{rng.randrange(256)}.{last}" for last in range(MANY)]
+        yield announcement(f"a{number}", FORGED_PORT, [here, *many], texts(non_member.site, tag, attestation))
         # Replay the member's SRV record, with extra addresses to be merged with its real ones.
         host = f"meshnode-{options['site']}.local"
         service = record(f"{options['label']}.{TYPE}", SRV, struct.pack(">HHH", 0, 0, MEMBER_PORT) + name_bytes(host))
-        yield response([service, *(record(host, A, chance.randbytes(4), IN) for _ in range(MANY))])
+        yield response([service, *(record(host, A, rng.randbytes(4), IN) for _ in range(MANY))])
         yield response([record(TYPE, PTR, name_bytes(f"p{number}.{TYPE}"), IN)])
 
 
-def ear(port: int) -> socket.socket:
+def open_receiver(port: int) -> socket.socket:
     """Open a non-blocking socket for counting incoming datagrams."""
-    listening = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    listening.setblocking(False)
-    listening.bind(("", port))
-    return listening
+    receiver = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    receiver.setblocking(False)
+    receiver.bind(("", port))
+    return receiver
 
 
-def mouth(address: str) -> socket.socket:
+def open_sender(address: str) -> socket.socket:
     """Open a socket that sends to the multicast group like an mDNS responder."""
-    speaking = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT):
-        speaking.setsockopt(socket.SOL_SOCKET, option, 1)
-    speaking.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
-    speaking.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 255)
-    speaking.bind(("", GROUP[1]))
-    return speaking
+        sender.setsockopt(socket.SOL_SOCKET, option, 1)
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
+    sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 255)
+    sender.bind(("", GROUP[1]))
+    return sender
 
 
-def heard(listening: socket.socket) -> int:
+def drain(receiver: socket.socket) -> int:
     """Drain the socket and return the number of datagrams."""
     count = 0
     with contextlib.suppress(BlockingIOError):
         while True:
-            listening.recv(65535)
+            receiver.recv(65535)
             count += 1
     return count
 
 
-def flood(speaking: socket.socket, prepared: list[bytes]) -> tuple[int, float]:
+def flood(sender: socket.socket, prepared: list[bytes]) -> tuple[int, float]:
     """Send until a line arrives on stdin. Return the count and the elapsed seconds."""
     started, sent = time.monotonic(), 0
     while not select.select([sys.stdin], [], [], max(0.0, sent / RATE - (time.monotonic() - started)))[0]:
-        speaking.sendto(prepared[sent % len(prepared)], GROUP)
+        sender.sendto(prepared[sent % len(prepared)], GROUP)
         sent += 1
     return sent, time.monotonic() - started
 
@@ -132,13 +132,13 @@ def say(event: str, **fields: Any) -> None:
 
 
 def main(options: dict[str, Any]) -> None:
-    source = lies(options, random.Random(1))
+    source = forged_announcements(options, random.Random(1))
     prepared = [next(source) for _ in range(PREPARED)]
-    ears, speaking = [ear(port) for port in (LIE_PORT, MEMBER_PORT)], mouth(options["address"])
+    receivers, sender = [open_receiver(port) for port in (FORGED_PORT, MEMBER_PORT)], open_sender(options["address"])
     say("started")
     sys.stdin.readline()
-    sent, seconds = flood(speaking, prepared)
-    to_strangers, to_member = map(heard, ears)
+    sent, seconds = flood(sender, prepared)
+    to_strangers, to_member = map(drain, receivers)
     say("flooded", sent=sent, seconds=seconds, to_strangers=to_strangers, to_member=to_member)
 
 

@@ -34,7 +34,7 @@ def full(count: int) -> list[tuple[int, int]]:
 
 
 @dataclass(slots=True)
-class Carried:
+class Traffic:
     """Frames and bytes by kind, length prefixes included."""
 
     frames: Counter[str] = field(default_factory=Counter)
@@ -93,9 +93,9 @@ class TimedMesh:
         for end in self.ends:
             end.effects.clear()
 
-    def carried(self) -> Carried:
+    def carried(self) -> Traffic:
         """Return the traffic on all connections, in both directions."""
-        found = Carried()
+        found = Traffic()
         for end in self.ends:
             for kind in (SendControl, SendEvents):
                 sent = b"".join(each.data for each in end.effects if isinstance(each, kind))

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-class _Jumping(selectors.SelectSelector):
+class _VirtualSelector(selectors.SelectSelector):
     def __init__(self) -> None:
         super().__init__()
         self.now = 1000.0
@@ -28,7 +28,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """An event loop for code without external I/O, which virtual time would not wait for."""
 
     def __init__(self) -> None:
-        self._jumping = _Jumping()
+        self._jumping = _VirtualSelector()
         super().__init__(self._jumping)
 
     def time(self) -> float:

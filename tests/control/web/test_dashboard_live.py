@@ -31,12 +31,12 @@ from meshnode.util.notifier import ChangeNotifier
 @contextmanager
 def opened(served: Served, stream_of: str = "mesh") -> Iterator[http.client.HTTPResponse]:
     """Open a page's event stream."""
-    host, _, way_in = served.way_in().removeprefix("http://").partition("/")
+    host, _, login_url = served.login_url().removeprefix("http://").partition("/")
     with (
         closing(http.client.HTTPConnection(host, timeout=60)) as entering,
         closing(http.client.HTTPConnection(host, timeout=60)) as stream,
     ):
-        entering.request("GET", f"/{way_in}")
+        entering.request("GET", f"/{login_url}")
         entered = entering.getresponse()
         entered.read()
         cookie = str(entered.getheader("set-cookie")).partition(";")[0]

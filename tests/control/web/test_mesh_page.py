@@ -146,7 +146,7 @@ def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
             expect(page.get_by_role("alert")).to_contain_text(
                 "This session has ended: run meshnode --home /home/ada/mesh dashboard again"
             )
-            page.context.new_page().goto(served.way_in())
+            page.context.new_page().goto(served.login_url())
             page.evaluate("dispatchEvent(new Event('focus'))")
             expect(page.locator(".state")).to_have_text("2 of 2 connected, up to date")
             expect(page.get_by_role("alert")).to_be_hidden()

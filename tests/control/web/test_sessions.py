@@ -51,9 +51,9 @@ class Desk:
         connection.close()
         return found
 
-    def enter(self, way_in: str | None = None) -> str:
+    def enter(self, login_url: str | None = None) -> str:
         """Sign in and return the session cookie."""
-        url = way_in or self.served.way_in()
+        url = login_url or self.served.login_url()
         status, _, headers = self.ask(url.removeprefix(f"http://{self.host}"))
         assert status == 200
         return headers["set-cookie"].partition(";")[0]
@@ -67,7 +67,7 @@ def desk() -> Iterator[Desk]:
 
 
 def test_login_sets_an_httponly_strict_cookie(desk: Desk) -> None:
-    status, body, headers = desk.ask(desk.served.way_in().removeprefix(f"http://{desk.host}"))
+    status, body, headers = desk.ask(desk.served.login_url().removeprefix(f"http://{desk.host}"))
     name, *attributes = headers["set-cookie"].split("; ")
     assert status == 200
     assert name.startswith(f"meshnode-{desk.host.partition(':')[2]}=")
@@ -94,7 +94,7 @@ def test_tickets_are_single_use_and_expire_like_sessions() -> None:
     clock = [0.0]
     with Served(MeshInMemory(), clock=lambda: clock[0]) as served:
         desk = Desk(served, MeshInMemory())
-        used, old = served.way_in(), served.way_in()
+        used, old = served.login_url(), served.login_url()
         cookie = desk.enter(used)
         assert desk.ask(used.removeprefix(f"http://{desk.host}"))[0] == 403
         clock[0] += TICKET_S
@@ -107,12 +107,12 @@ def test_tickets_are_single_use_and_expire_like_sessions() -> None:
 
 
 def test_wrong_tickets_do_not_sign_in_or_consume_the_real_one(desk: Desk) -> None:
-    way_in = desk.served.way_in()
-    token = way_in.partition("token=")[2]
+    login_url = desk.served.login_url()
+    token = login_url.partition("token=")[2]
     for guess in [f"{number:043}" for number in range(50)] + [token[:-1], token + "x", token.swapcase(), "é", "%00"]:
         assert desk.ask(f"/enter?token={guess}" if guess.isascii() else "/enter?token=%C3%A9")[0] == 403
     assert desk.ask(f"/enter?token={token}", "HEAD")[0] == 405
-    desk.enter(way_in)
+    desk.enter(login_url)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_foreign_host_header_is_refused(desk: Desk, host: str | None) -> None:
     named = None if host is None else host.format(port=port)
     cookie = desk.enter()
     assert desk.ask("/", Cookie=cookie, Host=named)[0] in (400, 403)
-    assert desk.ask(desk.served.way_in().removeprefix(f"http://{desk.host}"), Host=named)[0] in (400, 403)
+    assert desk.ask(desk.served.login_url().removeprefix(f"http://{desk.host}"), Host=named)[0] in (400, 403)
 
 
 def test_localhost_is_accepted(desk: Desk) -> None:

@@ -26,7 +26,7 @@ def site(who: int) -> str:
 
 
 def launch(lan: Lan, host: int, who: int, **options: Any) -> Lines:
-    return start(lan, host, "meeter", **{"who": who, "members": EVERYBODY, "port": 4747, **options})
+    return start(lan, host, "discovery_peer", **{"who": who, "members": EVERYBODY, "port": 4747, **options})
 
 
 @pytest.fixture
@@ -98,12 +98,12 @@ def test_a_goodbye_keeps_links_and_working_addresses(lan: Lan) -> None:
     first, second = launch(lan, 0, 1), launch(lan, 1, 2)
     wait_linked(first, 2)
     first.ever(event("sighting", site=site(2)))
-    second.tell("hush")
+    second.tell("stop-mdns")
     first.until(event("gone", site=site(2)))
     wait_linked(first, 2)
     lan.kill(second.program)
     first.until(event("unlinked", site=site(2)))
-    launch(lan, 1, 2, hides=True)
+    launch(lan, 1, 2, passive=True)
     first.until(event("linked", site=site(2), ours=True))
 
 
@@ -112,8 +112,8 @@ def test_sixteen_of_twenty_addresses_are_tried_despite_dead_ones(lan: Lan) -> No
     far = [f"172.30.{number}.1" for number in range(4)]
     first = launch(lan, 0, 1)
     watcher = start(lan, 2, "announcer", who=3, members=EVERYBODY)
-    launch(lan, 1, 2, hides=True)
-    start(lan, 1, "herald", who=2, addresses=[*far, *dead, lan.address(1)])
+    launch(lan, 1, 2, passive=True)
+    start(lan, 1, "zeroconf_announcer", who=2, addresses=[*far, *dead, lan.address(1)])
     sighting = watcher.until(event("sighting", site=site(2), verified=True))
     assert sorted(sighting["addresses"]) == sorted([*dead, lan.address(1)])
     first.until(event("linked", site=site(2), ours=True))

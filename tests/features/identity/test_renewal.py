@@ -69,7 +69,7 @@ async def test_a_copied_database_waits_for_the_user_to_choose(tmp_path: Path) ->
     assert again.json["publishing"] is True
 
 
-@pytest.mark.usefixtures("soon_again")
+@pytest.mark.usefixtures("fast_redial")
 async def test_two_running_copies_stop_publishing_until_one_is_renewed(tmp_path: Path) -> None:
     ports = free_port(), free_port(), free_port()
     await pair_of_nodes(tmp_path, ports[:2])

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from support.desk import StoreDesk
+from support.invite_store import SyncInviteStore
 from support.memory_link import MemoryLink, inviter_ends, joiner_ends, memory_links
 from support.mesh_context import Device, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
@@ -32,7 +32,7 @@ def make_invite(device: Device) -> Invite:
 class Ceremony:
     """One pairing handshake. `both` gives the results of both sides, including exceptions."""
 
-    def __init__(self, desk: StoreDesk, invite: Invite, key: SiteKey, *, name: str = "phone") -> None:
+    def __init__(self, desk: SyncInviteStore, invite: Invite, key: SiteKey, *, name: str = "phone") -> None:
         time = desk.device.time
         theirs, ours = memory_links(FIRST, key)
         self.link: MemoryLink = ours
@@ -61,7 +61,7 @@ class Ceremony:
         self.told += 1
 
 
-async def asked(desk: StoreDesk, invite: Invite, key: SiteKey, **how: Any) -> Ceremony:
+async def asked(desk: SyncInviteStore, invite: Invite, key: SiteKey, **how: Any) -> Ceremony:
     """Run a handshake until it awaits approval."""
     desk.asked.clear()
     ceremony = Ceremony(desk, invite, key, **how)
@@ -75,7 +75,7 @@ def waiting(device: Device) -> list[approval.Candidate]:
 
 
 async def test_a_candidate_is_not_a_member_until_approved(inviter: Device, time: TestTime) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     (candidate,) = waiting(inviter)
     assert (candidate.site, candidate.name, candidate.since_ms) == (PHONE.site, "phone", time.now_ms)
@@ -91,7 +91,7 @@ async def test_a_candidate_is_not_a_member_until_approved(inviter: Device, time:
 
 
 async def test_denial_invalidates_the_invite(inviter: Device) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     desk.decide("phone", approve=False)
     admitted, refused = await paired.both
@@ -108,7 +108,7 @@ async def test_denial_invalidates_the_invite(inviter: Device) -> None:
 
 async def test_a_candidate_can_reconnect_after_the_hold_time(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.01)
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     for _ in range(2):
         paired = await asked(desk, invite, PHONE)
         _, undecided = await paired.both
@@ -124,7 +124,7 @@ async def test_a_candidate_can_reconnect_after_the_hold_time(inviter: Device, mo
 
 
 async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: Device) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     _, second = await Ceremony(desk, invite, LAPTOP).both
     assert type(second) is PairingError
@@ -134,7 +134,7 @@ async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: Devic
 
 
 async def test_a_joiner_without_the_secret_is_not_a_candidate(inviter: Device) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     for _ in range(limits.INVITE_TRIES + 1):
         await Ceremony(desk, replace(invite, secret=bytes(16)), LAPTOP).both
     assert waiting(inviter) == []
@@ -148,14 +148,14 @@ async def test_a_joiner_without_the_secret_is_not_a_candidate(inviter: Device) -
 
 async def test_candidates_and_decisions_survive_a_restart(inviter: Device) -> None:
     invite = make_invite(inviter)
-    paired = await asked(StoreDesk(inviter), invite, PHONE)
+    paired = await asked(SyncInviteStore(inviter), invite, PHONE)
     paired.link.lose()
     admitted, lost = await paired.both
     assert admitted is None
     assert isinstance(lost, UnansweredError)
     assert not lost.asked
     again = inviter.reopened()
-    desk = StoreDesk(again)
+    desk = SyncInviteStore(again)
     desk.decide("phone", approve=True)
     _, joined = await Ceremony(desk, invite, PHONE).both
     assert isinstance(joined, Joined)
@@ -164,7 +164,7 @@ async def test_candidates_and_decisions_survive_a_restart(inviter: Device) -> No
 
 
 async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(inviter: Device) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     paired.link.send_control(b"\0\0\0\1\xa0")
     _, refused = await paired.both
@@ -175,7 +175,7 @@ async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(invite
 
 
 async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: Device) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     paired.link.close(CloseCode.DONE, "given up")
     async with asyncio.timeout(60):
@@ -184,7 +184,7 @@ async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: Device) ->
 
 
 async def test_approval_expires_with_the_invite(inviter: Device, time: TestTime) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     time.now_ms = invite.expires_ms + 1
     _, refused = await paired.both
@@ -196,7 +196,7 @@ async def test_approval_expires_with_the_invite(inviter: Device, time: TestTime)
 
 
 async def test_a_name_cannot_shadow_another_candidates_id(inviter: Device) -> None:
-    desk, one, two = StoreDesk(inviter), make_invite(inviter), make_invite(inviter)
+    desk, one, two = SyncInviteStore(inviter), make_invite(inviter), make_invite(inviter)
     honest = await asked(desk, one, PHONE)
     posing = await asked(desk, two, LAPTOP, name=short_text(PHONE.site))
     desk.decide(short_text(PHONE.site), approve=True)
@@ -207,7 +207,7 @@ async def test_a_name_cannot_shadow_another_candidates_id(inviter: Device) -> No
 
 
 async def test_candidates_with_the_same_name_need_an_id(inviter: Device) -> None:
-    desk, one, two = StoreDesk(inviter), make_invite(inviter), make_invite(inviter)
+    desk, one, two = SyncInviteStore(inviter), make_invite(inviter), make_invite(inviter)
     both = [await asked(desk, one, PHONE), await asked(desk, two, LAPTOP)]
     with pytest.raises(UsageError, match="several"):
         desk.decide("phone", approve=True)
@@ -232,7 +232,7 @@ def demote(device: Device) -> None:
 async def test_an_invalid_approval_changes_nothing(
     inviter: Device, meanwhile: Callable[[Device], None], why: str
 ) -> None:
-    desk, invite = StoreDesk(inviter), make_invite(inviter)
+    desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     meanwhile(inviter)
     before = inviter.context.membership
@@ -246,7 +246,7 @@ async def test_an_invalid_approval_changes_nothing(
 
 async def test_the_same_device_can_retry_with_another_invite(inviter: Device) -> None:
     """The reply was lost and the first invite is gone, but the device's key is already a member."""
-    desk = StoreDesk(inviter)
+    desk = SyncInviteStore(inviter)
     for _ in range(2):
         paired = await asked(desk, make_invite(inviter), PHONE)
         desk.decide("phone", approve=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.desk import StoreDesk
+from support.invite_store import SyncInviteStore
 from support.memory_link import MemoryLink, inviter_ends, joiner_ends, memory_links
 from support.mesh_context import Device, TestTime
 from support.records import FOUNDER, MESH_ID, site_key, vouch
@@ -60,7 +60,7 @@ def serve(device: Device, link: MemoryLink, unknown: UnknownInvites | None = Non
     return run_inviter(
         link,
         inviter_ends(link, MESH_ID, FIRST.site),
-        StoreDesk(device),
+        SyncInviteStore(device),
         name="nas",
         nonce=time.random_bytes(16),
         unknown=unknown or UnknownInvites(time.wall_ms),

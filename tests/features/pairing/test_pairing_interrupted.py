@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.desk import StoreDesk
+from support.invite_store import SyncInviteStore
 from support.memory_link import inviter_ends, joiner_ends, memory_links
 from support.mesh_context import Device, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
@@ -190,7 +190,7 @@ async def test_the_invite_stays_valid_after_a_disconnect_at_any_step(
             run_inviter(
                 links[0],
                 inviter_ends(links[0], MESH_ID, FIRST.site),
-                StoreDesk(inviter),
+                SyncInviteStore(inviter),
                 name="nas",
                 nonce=time.random_bytes(16),
                 unknown=UnknownInvites(time.wall_ms),

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support.desk import StoreDesk
+from support.invite_store import SyncInviteStore
 from support.memory_link import inviter_ends, joiner_ends
 from support.mesh_context import Device, TestTime
 from support.records import MESH_ID, site_key
@@ -56,7 +56,7 @@ class Inviting:
         ceremony = run_inviter(
             link,
             inviter_ends(link, MESH_ID, FIRST.site),
-            StoreDesk(self.device),
+            SyncInviteStore(self.device),
             name="nas",
             nonce=self.device.time.random_bytes(16),
             unknown=self._unknown,

@@ -55,7 +55,7 @@ async def links(node: Node) -> int:
 
 
 @pytest.mark.parametrize(("most", "by_address"), [(2, False), (3, False), (2, True)])
-@pytest.mark.usefixtures("soon_again")
+@pytest.mark.usefixtures("fast_redial")
 async def test_six_nodes_with_few_links_converge(tmp_path: Path, most: int, by_address: bool) -> None:
     """This holds with remembered peer addresses, and with only a configured address list."""
     ports = [free_port() for _ in range(MEMBERS)]

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
-from support.relay import Relay, Weather, relay
+from support.relay import Conditions, Relay, relay
 
 from meshnode import Node
 
@@ -21,12 +21,12 @@ REBOUND_S = 5.0
 
 
 @asynccontextmanager
-async def through_relay(folder: Path, weather: Weather) -> AsyncIterator[tuple[Node, Node, Relay]]:
+async def through_relay(folder: Path, conditions: Conditions) -> AsyncIterator[tuple[Node, Node, Relay]]:
     """Run a dialer and an acceptor connected through the relay."""
     homes = await pair_of_homes(folder, [free_port(), free_port()])
     port = free_port()
     async with (
-        relay(port, weather) as between,
+        relay(port, conditions) as between,
         Node(homes[0], config=loopback(port=port, name="a")) as acceptor,
         Node(homes[1], config=loopback(between.port, name="b")) as dialer,
     ):
@@ -44,7 +44,11 @@ async def has(node: Node, key: str) -> bool:
 
 
 async def test_sync_survives_5_percent_loss_and_50_ms_delay(tmp_path: Path) -> None:
-    async with through_relay(tmp_path, Weather(loss=0.05, delay_s=0.05, carries=1472)) as (dialer, acceptor, between):
+    async with through_relay(tmp_path, Conditions(loss=0.05, delay_s=0.05, carries=1472)) as (
+        dialer,
+        acceptor,
+        between,
+    ):
         links = [next(iter(node._network._endpoint.links())) for node in (dialer, acceptor)]  # type: ignore[union-attr]
         begun = time.monotonic()
         await acceptor.import_rows(TABLE, [note(number) for number in range(EVENTS)])
@@ -62,7 +66,7 @@ async def test_sync_survives_5_percent_loss_and_50_ms_delay(tmp_path: Path) -> N
 
 
 async def test_sync_recovers_quickly_from_nat_rebinding(tmp_path: Path) -> None:
-    async with through_relay(tmp_path, Weather(delay_s=0.005)) as (dialer, acceptor, between):
+    async with through_relay(tmp_path, Conditions(delay_s=0.005)) as (dialer, acceptor, between):
         (link,) = acceptor._network._endpoint.links()  # type: ignore[union-attr]
         assert link.remote_address == f"127.0.0.1:{between.back_port}"
         await between.rebind()

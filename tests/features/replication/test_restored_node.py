@@ -15,7 +15,7 @@ async def equal(one: Node, other: Node) -> bool:
     return await one.digest() == await other.digest()
 
 
-@pytest.mark.usefixtures("soon_again")
+@pytest.mark.usefixtures("fast_redial")
 async def test_a_member_admitted_after_the_backup_reconnects_without_an_invite(tmp_path: Path) -> None:
     ports, homes = (free_port(), free_port()), (tmp_path / "a", tmp_path / "b")
     async with Node(homes[0], config=loopback(port=ports[0], name="a")) as a:

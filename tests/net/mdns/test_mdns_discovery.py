@@ -13,7 +13,7 @@ from typing import cast
 
 import pytest
 from support.announcer import MESH_ID, service_of, site_key
-from support.spoofer import lies
+from support.spoofer import forged_announcements
 from zeroconf import DNSIncoming, NonUniqueNameException
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
@@ -335,7 +335,7 @@ async def test_zeroconf_retains_no_records_from_a_flood() -> None:
             await library.async_wait_for_start()
         before = len(library.cache.names())
         told = {"address": "127.0.0.1", "mesh_tag": "00" * 8, "site": "00" * 16, "label": "x", "attestation": "00"}
-        for data in islice(lies(told, Random(1)), 1000):
+        for data in islice(forged_announcements(told, Random(1)), 1000):
             library.record_manager.async_updates_from_response(DNSIncoming(data))
         kept = discovery.seen()
         assert len(kept) > SEEN_SITES

@@ -5,18 +5,18 @@ from __future__ import annotations
 import asyncio
 
 from support.quic import ALICE, CAROL, PATIENCE_S, station
-from support.relay import Weather, relay
+from support.relay import Conditions, relay
 
 KEEP_ALIVE_S, SILENCE_S = 0.2, 1.5  # 15 s and 45 s, scaled down for a 50 ms path
 
 
 async def test_losses_neither_end_a_silent_link_nor_keep_a_dead_one() -> None:
     limits = {"keep_alive_s": KEEP_ALIVE_S, "silence_s": SILENCE_S}
-    weather = Weather(loss=0.05, delay_s=0.02, carries=1472)
+    conditions = Conditions(loss=0.05, delay_s=0.02, carries=1472)
     async with (
         station(CAROL, **limits) as carol,
         station(ALICE, **limits) as alice,
-        relay(carol.endpoint.port, weather) as between,
+        relay(carol.endpoint.port, conditions) as between,
     ):
         link = await alice.endpoint.dial("127.0.0.1", between.port)
         seen = await carol.first()
@@ -24,7 +24,7 @@ async def test_losses_neither_end_a_silent_link_nor_keep_a_dead_one() -> None:
         assert link.ending is seen.closed is None
         carried = between.carried
         assert await link.ping(SILENCE_S)
-        weather.loss = 1.0
+        conditions.loss = 1.0
         begun = asyncio.get_running_loop().time()
         await alice.until(lambda: alice.of(link).closed is not None)
         await carol.until(lambda: seen.closed is not None)

@@ -14,10 +14,10 @@ FILE_VARIABLE = "MESHNODE_TEST_KEYRING"
 
 def ring(name: str, file: Path) -> dict[str, str]:
     """Return the environment that selects this backend in a forked command, which can import `support`."""
-    return {"PYTHON_KEYRING_BACKEND": f"support.rings.{name}", FILE_VARIABLE: str(file)}
+    return {"PYTHON_KEYRING_BACKEND": f"support.keyrings.{name}", FILE_VARIABLE: str(file)}
 
 
-class FileRing(KeyringBackend):
+class FileKeyring(KeyringBackend):
     """Stores passwords in a JSON file."""
 
     priority = 1.0
@@ -42,7 +42,7 @@ class FileRing(KeyringBackend):
         Path(os.environ[FILE_VARIABLE]).write_text(json.dumps(kept))
 
 
-class LockedRing(KeyringBackend):
+class LockedKeyring(KeyringBackend):
     """Raises KeyringLocked on every operation."""
 
     priority = 1.0
@@ -57,7 +57,7 @@ class LockedRing(KeyringBackend):
         raise KeyringLocked("the user dismissed the prompt")
 
 
-class ForgetfulRing(KeyringBackend):
+class NonPersistentKeyring(KeyringBackend):
     """Accepts passwords but does not store them."""
 
     priority = 1.0

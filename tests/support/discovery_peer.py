@@ -1,9 +1,10 @@
 """A process that runs only discovery and transport: it finds peers and connects to them.
 
-    python -m support.meeter '{"who": 1, "members": [1, 2], "port": 4747}'
+    python -m support.discovery_peer '{"who": 1, "members": [1, 2], "port": 4747}'
 
-It prints a JSON line when a connection opens or closes. Commands on stdin: `links` prints the connected sites, `hush`
-stops mDNS only, and `quit` (or EOF) exits. With `"hides": true` it accepts connections but neither announces nor dials.
+It prints a JSON line when a connection opens or closes. Commands on stdin: `links` prints the connected sites,
+`stop-mdns` stops mDNS only, and `quit` (or EOF) exits. With `"passive": true` it accepts connections but neither
+announces nor dials.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from support.announcer import MESH_ID, say, site_key
 from support.lines import stdin_lines
 
 
-class Meeter:
+class DiscoveryPeer:
     """Discovery, dialer and endpoint wired as in a node, without a store."""
 
     def __init__(self, options: dict[str, Any]) -> None:
@@ -112,7 +113,7 @@ class Meeter:
             config=EndpointConfig(keep_alive_s=1.0, silence_s=3.0),
         )
         discovery = Discovery(
-            None if self.options.get("hides") else self.service(),
+            None if self.options.get("passive") else self.service(),
             open_attestation=attestation_opener(MESH_ID, self.keys.get),
             on_sighting=self.sighted,
             on_gone=self.gone,
@@ -122,12 +123,12 @@ class Meeter:
             pace=DiscoveryTiming(rescan_s=0.5),
         )
         discovery.start()
-        dialing = asyncio.create_task(asyncio.sleep(0) if self.options.get("hides") else self.dialer.run())
+        dialing = asyncio.create_task(asyncio.sleep(0) if self.options.get("passive") else self.dialer.run())
         say("started")
         async for command in stdin_lines():
             if command == "quit":
                 break
-            if command == "hush":
+            if command == "stop-mdns":
                 await discovery.stop()
             say("links", sites=sorted(link.site.hex() for link in self.endpoint.links()))
         dialing.cancel()
@@ -139,4 +140,4 @@ class Meeter:
 
 
 if __name__ == "__main__":
-    asyncio.run(Meeter(json.loads(sys.argv[1])).run())
+    asyncio.run(DiscoveryPeer(json.loads(sys.argv[1])).run())

@@ -13,7 +13,7 @@ from support.reference import Cells
 _REFUSED = object()
 
 
-class Judge:
+class SqliteOracle:
     """Implements `support.reference.Table` from the CREATE statements of a table and its triggers."""
 
     def __init__(self, name: str, statements: Sequence[str]) -> None:
@@ -83,6 +83,6 @@ class Judge:
 
 
 @lru_cache(4096)
-def judge_of(name: str, statements: tuple[str, ...]) -> Judge:
+def oracle_for(name: str, statements: tuple[str, ...]) -> SqliteOracle:
     """Return the cached oracle for a table definition."""
-    return Judge(name, statements)
+    return SqliteOracle(name, statements)

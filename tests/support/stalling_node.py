@@ -1,6 +1,6 @@
 """A node process with a `notes` table. Lines on stdin alternately block and release its writer.
 
-    python tests/support/standing_node.py HOME
+    python tests/support/stalling_node.py HOME
 
 It prints `PORT INVITE` once it is up, and `stands` or `goes` after each line.
 """

@@ -13,7 +13,7 @@ from meshnode.util.notifier import ChangeNotifier
 from support.mesh_context import Device
 
 
-class StoreDesk:
+class SyncInviteStore:
     """Implements `features.pairing.invite_handshake.InviteStore`.
 
     `asked` is set once a candidate awaits approval. `decide` stands in for the user's decision.

@@ -1,7 +1,7 @@
 """Announce a service with zeroconf directly, without meshnode's discovery code (profile §11).
 
-`python -m support.herald '{"who": 2, "addresses": ["10.47.0.2", ...]}'` announces site `who` of the test mesh at these
-addresses, and withdraws the announcement when stdin closes.
+`python -m support.zeroconf_announcer '{"who": 2, "addresses": ["10.47.0.2", ...]}'` announces site `who` of the test
+mesh at these addresses, and withdraws the announcement when stdin closes.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ async def main(options: dict[str, Any]) -> None:
     texts = {"v": "1", "tag": service.tag.hex(), "site": service.site.hex()}
     info = AsyncServiceInfo(
         TYPE,
-        f"herald-{options['who']}.{TYPE}",
+        f"announcer-{options['who']}.{TYPE}",
         port=service.port,
         properties={**texts, "att": service.attestation},
-        server=f"herald-{options['who']}.local.",
+        server=f"announcer-{options['who']}.local.",
         parsed_addresses=options["addresses"],
     )
     network = AsyncZeroconf()
