@@ -20,7 +20,7 @@ from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-pytest_plugins = ["support.selection"]
+pytest_plugins = ["support.selection", "support.short_paths"]
 
 # A shell starts background jobs with SIGINT ignored, and every process below would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
