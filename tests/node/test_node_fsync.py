@@ -6,7 +6,9 @@ share a clock, so a frame's system calls are those between its write and its set
 
 from __future__ import annotations
 
+import tempfile
 import time
+from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 from secrets import token_hex
@@ -25,6 +27,13 @@ ROW_CHARACTERS = 8000  # a frame spans several datagrams
 FRAME_WRITES = 2 * ROW_CHARACTERS  # minimum WAL growth: the event in the log plus the row in the table
 FULL_DATAGRAM = 1000  # a received datagram this large is part of such a frame
 ACK_DATAGRAM = 100  # an ack includes a digest, so it is larger than QUIC's own packets
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """Use a real disk. On tmpfs a sync returns at once, which could hide an ack that does not wait for it."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
+        yield Path(folder)
 
 
 async def test_each_ack_leaves_after_an_fdatasync_of_the_wal_that_follows_the_frames_last_write(tmp_path: Path) -> None:
