@@ -194,11 +194,18 @@ class Served:
             await self._stop.wait()
 
 
+def chromium_program() -> str:
+    """Prefer the headless shell: the full browser spends much CPU time on its own interface for each new context."""
+    return "chromium-headless-shell" if shutil.which("chromium-headless-shell") else "chromium"
+
+
 def chromium(playwright: Playwright) -> Browser:
     """Launch the Chromium on PATH. Its sandbox does not work as root."""
     expect.set_options(timeout=TIMEOUT_MS)
     root = hasattr(os, "geteuid") and os.geteuid() == 0
-    return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"] if root else [])
+    return playwright.chromium.launch(
+        executable_path=shutil.which(chromium_program()), args=["--no-sandbox"] if root else []
+    )
 
 
 class ErrorRecorder:

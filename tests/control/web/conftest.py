@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 from playwright.sync_api import Browser, sync_playwright
-from support.dashboard import chromium
+from support.dashboard import chromium, chromium_program
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
     if "browser" in item.fixturenames:
-        item.add_marker(pytest.mark.needs("chromium"))
+        item.add_marker(pytest.mark.needs(chromium_program()))
 
 
 @pytest.fixture(scope="module")
