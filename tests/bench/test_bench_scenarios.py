@@ -15,6 +15,8 @@ from meshnode.bench.results import Figure, Figures, ratios
 from meshnode.bench.runner import SCENARIOS, measure
 from meshnode.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 TINY = Plan(
     rounds=1,
     ceiling_s=0.002,

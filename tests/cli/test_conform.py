@@ -15,6 +15,7 @@ VECTORS = Path(__file__).parents[1] / "vectors"
 FILES = sorted(file.name for file in VECTORS.glob("*.json"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_every_vector_passes(name: str) -> None:
     result = run_file(VECTORS / name)

@@ -155,6 +155,7 @@ async def test_passphrase_can_be_changed_and_removed(tmp_path: Path) -> None:
     assert not is_protected(NodeHome(home).recovery_key_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "stdin", "says"),
     [
@@ -173,6 +174,7 @@ async def test_unavailable_passphrase_leaves_no_home(tmp_path: Path, flags: list
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
 
 
+@pytest.mark.slow
 async def test_keyring_avoids_the_prompt(tmp_path: Path) -> None:
     home, file = tmp_path / "n", tmp_path / "ring"
     env = ring("FileKeyring", file)

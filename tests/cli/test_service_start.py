@@ -16,6 +16,7 @@ from support.service_parsers import line_of, systemd_words
 from meshnode.cli.sd_notify import notify
 
 
+@pytest.mark.slow
 async def test_node_reports_readiness_and_stops_promptly(tmp_path: Path) -> None:
     home = tmp_path / "a %h $HOME 'b'"
     assert (await meshnode("init", home=home)).code == 0

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from support.terminal import at_terminal
 
 from meshnode.home.directory import Home as NodeHome
 from meshnode.home.mnemonic import decode_mnemonic
+
+pytestmark = pytest.mark.slow
 
 SAID = "correct horse battery"
 

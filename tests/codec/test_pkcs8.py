@@ -33,6 +33,7 @@ def test_scrypt_uses_16_mib_and_eight_passes() -> None:
     assert bytes.fromhex("02024000 020108 020108") in der  # scrypt's N, r and p
 
 
+@pytest.mark.slow
 def test_only_the_right_passphrase_decrypts() -> None:
     assert is_sealed(SEALED)
     assert open_seed(SEALED, b"open") == SEED
@@ -41,6 +42,7 @@ def test_only_the_right_passphrase_decrypts() -> None:
     assert open_seed(SEALED, b"open ") is None
 
 
+@pytest.mark.slow
 def test_output_hides_the_seed_and_depends_on_salt_and_iv() -> None:
     others = {seal_seed(SEED, b"open", salt=salt, iv=iv) for salt in (SALT, b"t" * 16) for iv in (IV, b"j" * 16)}
     assert len(others) == 4
@@ -57,6 +59,7 @@ def test_a_key_with_other_kdf_parameters_is_rejected() -> None:
         open_seed(theirs, b"open")
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)  # slow on purpose
 @given(st.integers(0, len(SEALED) - 1), st.binary(max_size=3))
 def test_a_damaged_file_never_yields_a_different_key(at: int, instead: bytes) -> None:

@@ -5,6 +5,8 @@ import json
 from operator import attrgetter
 from pathlib import Path
 
+import pytest
+
 import meshnode
 from compat.builds import DATA, RELEASE, ROOT, python
 
@@ -26,6 +28,7 @@ def is_requirement(fact):
     return fact.startswith("requires ")
 
 
+@pytest.mark.slow
 def test_the_released_surface_is_kept():
     current = json.loads(python(ROOT, Path(__file__).with_name("surface.py")))
     assert list(breaks({item: facts for item, facts in RELEASED.items() if item not in IMPORTS}, current)) == []

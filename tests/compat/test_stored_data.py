@@ -13,6 +13,8 @@ from compat.builds import FORMATS, PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device,
 from compat.generate import ATTACH, ENCRYPTED_FORMATS, LATER
 from meshnode import Config, Node
 
+pytestmark = pytest.mark.slow
+
 READ_ONLY = (
     *("status", "peers", "members", "table list", "rows notes", "get notes id=kept", "get notes id=deleted --explain"),
     *("digest", "events --verify", "conflicts", "notices", "sync-state", "frontier", "metrics"),

@@ -23,6 +23,8 @@ from meshnode.control.app import control_app, document_bytes
 from meshnode.control.responses import INTERNAL
 from meshnode.control.routes import ROUTES, Route
 
+pytestmark = pytest.mark.slow
+
 MESSAGE_CHARACTERS: Final = 5000  # limit for any error message; a path has at most 4096 characters
 LONG: Final = "x" * 20_000
 DEEP: Final = {"a": {"a": {"a": [[[[[[{}]]]]]]}}}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from meshnode import errors
@@ -21,6 +22,7 @@ def test_committed_document_matches_the_code() -> None:
     assert openapi.text() == COMMITTED, "write it again: python -m meshnode.control.openapi"
 
 
+@pytest.mark.slow
 def test_document_passes_an_independent_validator() -> None:
     assert [error.message for error in OpenAPIV31SpecValidator(DOCUMENT).iter_errors()] == []
 

@@ -7,8 +7,11 @@ import json
 import sys
 from pathlib import Path
 
+import pytest
 from support.command import meshnode
 from support.nodes import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 KEPT = ("laptop", "phone", "nas")
 

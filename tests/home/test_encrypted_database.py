@@ -65,6 +65,7 @@ async def worked(node: Node, peer: Node) -> None:
     assert (await peer.wait(timeout_s=PATIENCE_S)).complete
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encrypt", [True, False])
 async def test_no_file_contains_plaintext_events_or_rows(tmp_path: Path, encrypt: bool) -> None:
     """An unencrypted home is the control, which shows that the search works."""
@@ -127,6 +128,7 @@ def spilled(connection: Any) -> bool:
     return bool(seen)
 
 
+@pytest.mark.slow
 def test_sqlite_temporary_data_stays_in_memory(tmp_path: Path) -> None:
     key = SiteKey.from_seed(bytes(32)).database_key()
     with closing(Database(tmp_path / "e.db", sqlite=sqlcipher, key=key)) as database:

@@ -7,7 +7,11 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from meshnode.util.log_events import LogEvent
+
+pytestmark = pytest.mark.slow
 
 PACKAGE = Path(__file__).parents[2] / "meshnode"
 LOGGING = {"debug", "info", "warning", "error", "exception", "critical", "log"}

@@ -5,9 +5,13 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
+
 import meshnode
 from meshnode.cli.main import parsed
 from meshnode.errors import UsageError
+
+pytestmark = pytest.mark.slow
 
 PACKAGE = Path(meshnode.__file__).parent
 QUOTED = re.compile(r"(?:`|<code>)meshnode ([^`<]+)(?:`|</code>)")

@@ -11,6 +11,8 @@ import pytest
 
 from meshnode.cli.main import main
 
+pytestmark = pytest.mark.slow
+
 WRITING = {
     "meshnode.runtime.engine",
     "meshnode.engine.core.context",

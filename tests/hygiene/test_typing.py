@@ -6,9 +6,12 @@ import inspect
 import re
 from pathlib import Path
 
+import pytest
 from mypy import api
 
 import meshnode
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 USES = ROOT / "tests" / "typing" / "uses.py"

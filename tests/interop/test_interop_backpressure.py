@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+import pytest
 from support.catching_up import memory_bytes
 from support.foreign_bytes import encode
 from support.foreign_node import Here, running
@@ -31,6 +32,8 @@ from meshnode.limits import (
     UNCOMMITTED_BYTES,
     WINDOW_FRAMES,
 )
+
+pytestmark = pytest.mark.slow
 
 CASES = int(os.environ.get("MESHNODE_CASES", "1"))
 OFFERED_BYTES = 64 * 2**20 * CASES

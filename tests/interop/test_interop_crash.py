@@ -8,9 +8,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 from support.foreign_node import free_port, running
 from support.foreign_peer import Foreigner, Link, Sent
 from support.foreign_wire import connection
+
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

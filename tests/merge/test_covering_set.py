@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowFold
 from meshnode.store.tables.affinity import acceptance, strict_accepts
+
+pytestmark = pytest.mark.slow
 
 Event: TypeAlias = tuple[int, dict[str, Any] | None]
 

@@ -6,12 +6,15 @@ import random
 from collections.abc import Mapping
 from typing import Any
 
+import pytest
 from hypothesis import given
 from support.laws import cases, numbers, pick
 from support.reference import Cells, Fact, rows_of
 
 from meshnode.merge.rows import RowState, fold
 from meshnode.model.hlc import Hlc, rank_bytes
+
+pytestmark = pytest.mark.slow
 
 SITES = (bytes([1]) * 16, bytes([2]) * 16, bytes([0xFF]) * 16)
 NAMES = ("a", "b", "c")

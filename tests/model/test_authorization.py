@@ -54,6 +54,7 @@ def standing(membership: Membership) -> dict[bytes, object]:
     }
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(record_sets(), st.sampled_from(SITES), bodies())
 def test_a_record_is_refused_exactly_when_it_would_have_no_effect(

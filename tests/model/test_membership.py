@@ -39,6 +39,7 @@ def orders(records: list[bytes], shuffler: random.Random) -> Iterator[Sequence[b
         yield order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", VECTORS["scenarios"], ids=lambda scenario: scenario["name"])
 def test_vector_in_every_order(scenario: dict[str, Any]) -> None:
     founder_key = bytes.fromhex(VECTORS["founder_public_key"])
@@ -83,6 +84,7 @@ def test_spans_agree_with_judge(records: list[Record]) -> None:
             assert inside == (membership.judge(site, hlc) is None)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), record_sets())
 def test_newly_accepted_spans_are_detected(first: list[Record], second: list[Record]) -> None:

@@ -268,6 +268,7 @@ print("runs", flush=True)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "code"), [("raise SystemExit(3)", 3), ("next(table.changes())", -signal.SIGINT)], ids=["ends", "Ctrl-C"]
 )

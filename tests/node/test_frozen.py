@@ -18,6 +18,8 @@ from meshnode._pyinstaller import get_hook_dirs
 from meshnode.cli.registry import COMMANDS
 from meshnode.home.config_file import change_settings
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PACKAGE = Path(meshnode.__file__).parent
 PATIENCE_S = 60.0

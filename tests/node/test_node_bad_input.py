@@ -81,6 +81,7 @@ def test_a_malformed_invite_is_rejected(tmp_path: Path, capsys: Capture, invite:
     assert not (tmp_path / "new" / "incarnation").exists()
 
 
+@pytest.mark.slow
 async def test_an_invite_that_cannot_be_used(tmp_path: Path) -> None:
     nobody = await meshnode("join", INVITE.text(), "--yes", "--timeout", "0.5", home=tmp_path / "j")
     assert (nobody.code, nobody.err.count("\n"), "cannot be reached (tried 127.0.0.1:9" in nobody.err) == (1, 1, True)

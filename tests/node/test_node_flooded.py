@@ -9,9 +9,12 @@ import time
 from pathlib import Path
 
 import msgspec
+import pytest
 from support.nodes import free_port, linked, loopback, pair_of_homes
 
 from meshnode import Node
+
+pytestmark = pytest.mark.slow
 
 HANDSHAKES = 2000  # sent as fast as possible; without a limit, a member would wait behind all of them
 LINKED_S = 3.0

@@ -14,6 +14,8 @@ from meshnode.errors import MeshError
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 
+pytestmark = pytest.mark.slow
+
 LAST = "n999999"
 
 

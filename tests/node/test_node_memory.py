@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, free_port, loopback, note
 
 from meshnode import Node, join
+
+pytestmark = pytest.mark.slow
 
 HALF = 5_000  # events
 TITLE = "x" * 1_000  # large enough that retaining half of the events would be visible

@@ -11,12 +11,15 @@ import random
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
+import pytest
 from support.command import meshnode
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, free_port, loopback
 
 from meshnode import Node, RowChange, join
 from meshnode.api.interface import ROWS_PER_PAGE
 from meshnode.errors import MeshError
+
+pytestmark = pytest.mark.slow
 
 NODES = 5
 SECONDS = 7.0 * int(os.environ.get("MESHNODE_CASES", "1"))

@@ -5,6 +5,8 @@ import pytest
 from sim import accidents
 from sim.run import run_seed
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(1, 21)
 FAULTS = [(name, fault) for name in accidents.NAMES for fault in accidents.load(name).faults]
 

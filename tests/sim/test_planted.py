@@ -11,6 +11,8 @@ from sim.checkers import CHECKERS
 from sim.faults import FAULTS, FURTHER
 from sim.run import Outcome, run_seed
 
+pytestmark = pytest.mark.slow
+
 SEEDS: Final = range(1, 201)
 
 # For each fault: the checkers that may catch it first, and known failing seeds, which are tried first.

@@ -21,6 +21,7 @@ ROOT = Path(__file__).parents[2]
 SHOWN = 5  # failures shown in full
 
 
+@pytest.mark.slow
 def test_the_fixed_seeds_pass() -> None:
     outcomes = list(run_seeds(FIXED))
     assert sorted(each.seed for each in outcomes) == sorted(FIXED)
@@ -40,6 +41,7 @@ def told(failures: list[Outcome]) -> str:
     return "\n".join(each.text for each in sorted(failures, key=lambda each: each.seed)[:SHOWN])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 6])
 def test_a_seed_replays_exactly(seed: int) -> None:
     """Traces are identical across processes with different hash seeds."""
@@ -52,6 +54,7 @@ def test_a_seed_replays_exactly(seed: int) -> None:
     assert "rest" in traces.pop()
 
 
+@pytest.mark.slow
 def test_the_command_in_a_failure_report_replays_its_seed() -> None:
     """The command works from the repository root."""
     command = shlex.split(Outcome(3, "Settled", "something").text.splitlines()[-1])

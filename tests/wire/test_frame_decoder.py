@@ -306,6 +306,7 @@ def test_items_of_a_frame_are_bounded(frame: frames.Frame, decode: Any, limit: i
             decode(crowd(entries))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("decode", [decode for _, decode in DECODERS])
 @pytest.mark.parametrize("nested", [b"\x80", b"\xa0", b"\x81\x01"])
 def test_a_frame_with_too_many_items_is_rejected_cheaply(nested: bytes, decode: Any) -> None:

@@ -109,6 +109,7 @@ def test_rejected_event_sets_the_exit_code(
     assert (result.code, "rejected:skew" in result.out) == (1, True)
 
 
+@pytest.mark.slow
 async def test_through_standard_output_and_input(homes: tuple[Path, Path]) -> None:
     a, b = homes
     await asyncio.to_thread(done, a, "put", "notes", "id=n1", "title=Milk")

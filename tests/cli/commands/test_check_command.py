@@ -6,6 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from support.command import meshnode
 from support.memory_node import MemoryNode
 
@@ -15,6 +16,7 @@ from meshnode.home.config import Config
 from meshnode.home.directory import Home
 
 
+@pytest.mark.slow
 async def test_check_without_a_running_node(tmp_path: Path) -> None:
     home = tmp_path / "n"
     assert (await meshnode("init", home=home)).code == 0

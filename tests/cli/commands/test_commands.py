@@ -51,6 +51,7 @@ async def test_table_add_and_list(home: Home, node: MemoryNode) -> None:
     assert [json.loads(line)["table"] for line in before.out.splitlines()] == ["notes", "s.t"]
 
 
+@pytest.mark.slow
 async def test_table_class_and_policy(home: Home, node: MemoryNode) -> None:
     added = await meshnode(
         "table", "add", "t", "--key", "id:TEXT", "--class", "raw", "--output", "json", home=home.path
@@ -95,6 +96,7 @@ async def test_identity_commands(home: Home, node: MemoryNode) -> None:
     complains(await meshnode("identity", "renew", "x", "--timeout", "0", home=home.path), 2, "--timeout")
 
 
+@pytest.mark.slow
 async def test_delivery_state_commands(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("sync-state", home=home.path)
     assert shown.code == 0
@@ -218,6 +220,7 @@ async def test_members(home: Home, node: MemoryNode) -> None:
     assert [json.loads(line)["by_site"] for line in one_a_line.out.splitlines()] == ["00" * 16, SITE]
 
 
+@pytest.mark.slow
 async def test_vouch_role_retire_leave(home: Home, node: MemoryNode, tmp_path: Path) -> None:
     vouched = await meshnode("vouch", "nas", "--name", "n", "--output", "json", home=home.path)
     assert (vouched.json["kind"], vouched.json["name"]) == ("vouch", "n")
@@ -265,6 +268,7 @@ async def test_wait_lists_members_that_are_behind(home: Home, node: MemoryNode) 
     assert (result.code, result.json["complete"]) == (2, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code", "says"),
     [

@@ -18,6 +18,8 @@ from meshnode.codec import cbor
 from meshnode.home.directory import Home
 from meshnode.home.lock import try_lock
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def home(tmp_path: Path) -> Path:

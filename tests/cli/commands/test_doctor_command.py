@@ -63,6 +63,7 @@ async def test_help_names_the_checks_and_the_exit_codes() -> None:
     assert all(each in words for each in ("exit codes: 0", "withheld,", "meshnode doctor database disk"))
 
 
+@pytest.mark.slow
 async def test_missing_healthy_and_damaged_homes(tmp_path: Path) -> None:
     """Each case has its own exit code and prints no traceback or secret."""
     path = tmp_path / "n"

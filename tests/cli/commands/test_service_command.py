@@ -114,6 +114,7 @@ async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -
     assert "No service" in nothing.out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("active", "result", "code"), [("active", "success", 0), ("inactive", "success", 3), ("failed", "exit-code", 3)]
 )

@@ -86,6 +86,7 @@ async def test_a_killed_node_loses_nothing_and_its_home_can_be_used_at_once(tmp_
     assert await ended(node, signal.SIGINT) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [

@@ -18,6 +18,8 @@ from meshnode.codec import cose
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import Event
 
+pytestmark = pytest.mark.slow
+
 SCHEMAS = {
     "plain": ["CREATE TABLE t (id PRIMARY KEY, a, b, c)"],
     "not null": ["CREATE TABLE t (id PRIMARY KEY, a NOT NULL, b NOT NULL DEFAULT 5, c) WITHOUT ROWID"],

@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
 from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
@@ -28,6 +29,8 @@ from meshnode.model.membership import Membership
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.stream_state import PATH
+
+pytestmark = pytest.mark.slow
 
 Step = Callable[[Bench], object]
 State = tuple[tuple[str, tuple[object, ...]], ...]

@@ -30,6 +30,8 @@ from meshnode.features.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx
 
+pytestmark = pytest.mark.slow
+
 PAGES = {
     schema_changes: ("BATCH_EVENTS", "POSITIONS_PER_STEP", "STEPS_AT_ONCE"),
     materialize: ("BATCH_EVENTS",),

@@ -94,6 +94,7 @@ def _given(bench: Bench, given: dict[str, Any]) -> None:
         engine.forget_row("main", "notes", dict([pair]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=[case["name"] for case in CASES])
 def test_vector(case: dict[str, Any], tmp_path: Path) -> None:
     bench = _bench(tmp_path)

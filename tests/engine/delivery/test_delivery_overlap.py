@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.pair import Node, Wire, mesh, settle
@@ -12,6 +13,8 @@ from support.records import vouch
 
 from meshnode.limits import CYCLE_MS, GENESIS_REWIND_MS
 from meshnode.store.delivery.backlog import backlog
+
+pytestmark = pytest.mark.slow
 
 
 def run(wires: list[Wire], choices: list[int]) -> None:

@@ -17,6 +17,8 @@ from support.records import founding, vouch
 from meshnode.limits import GENESIS_REWIND_MS
 from meshnode.wire.frames import FEATURES
 
+pytestmark = pytest.mark.slow
+
 ACTIONS = st.one_of(
     st.tuples(st.just("step"), st.integers(0, 5)),
     st.tuples(st.just("step"), st.integers(0, 5)),

@@ -444,6 +444,7 @@ def watermarks_are_true(author: Node, holder: Node) -> None:
         assert told[0] < lowest
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.integers(0, 12), st.lists(ACTIONS, max_size=60))
 def test_live_frames_lose_no_event_and_advance_no_watermark_early(
@@ -489,6 +490,7 @@ def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path
     assert not wire.right.session.awaits_backlog
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("relayed", [False, True])
 def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(tmp_path: Path, relayed: bool) -> None:
     author, relay, node = mesh(tmp_path, 3)

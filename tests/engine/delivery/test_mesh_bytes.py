@@ -9,6 +9,8 @@ from support.mesh_bytes import NODES, Measured, batches, singles
 
 from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 
+pytestmark = pytest.mark.slow
+
 BATCHES_AT_MOST = 1.35
 SINGLES_AT_MOST = 2.5
 

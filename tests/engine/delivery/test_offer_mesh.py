@@ -64,6 +64,7 @@ def settled(node: Node, peer: Node) -> bool:
         return backlog(tx, peer.site, PATH, lambda *_: True).settled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pairs", "writers"),
     [(LINE, [0]), (LINE, [2, 0]), (STAR, [0]), (STAR, [3, 1]), (full(4), [0, 1, 2]), (PENDANT, [4])],

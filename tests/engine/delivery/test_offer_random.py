@@ -9,6 +9,7 @@ import tempfile
 from itertools import combinations
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.pair import NOTES, Node, Stopped, Wire, mesh, settle
@@ -21,6 +22,8 @@ from meshnode.store.delivery import outbound_stream
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 from meshnode.wire.stream_state import PATH
+
+pytestmark = pytest.mark.slow
 
 NODES = 4
 PAIRS = tuple(combinations(range(NODES), 2))

@@ -20,6 +20,8 @@ from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.sender import WATERMARKS_MS
 from meshnode.wire.frames import FEATURES
 
+pytestmark = pytest.mark.slow
+
 PAIRS = ((0, 1), (1, 2), (0, 2))
 ACTIONS = st.one_of(
     st.tuples(st.just("steps"), st.integers(0, 1), st.integers(1, 30)),

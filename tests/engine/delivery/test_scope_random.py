@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.pair import Wire, mesh, settle
@@ -14,6 +15,8 @@ from meshnode.model.scope import Scope
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.sender import WATERMARKS_MS
 from meshnode.wire.frames import FEATURE_LIVE
+
+pytestmark = pytest.mark.slow
 
 SCOPES = (Scope(), Scope(("*.*", "!main.notes")))
 MEMORY = Path("/dev/shm")  # used if it exists, because each case creates databases

@@ -111,6 +111,7 @@ def test_every_order_gives_the_same_membership(make: Callable[[], Device]) -> No
     assert FOURTH.site not in device.context.membership.by_site
 
 
+@pytest.mark.slow
 @settings(
     max_examples=40,
     derandomize=True,

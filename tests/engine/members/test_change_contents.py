@@ -308,6 +308,7 @@ SCHEMAS = {
 TRIGGER = "CREATE TRIGGER kept BEFORE DELETE ON t WHEN old.a = 4 BEGIN SELECT RAISE(ABORT, 'kept'); END"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schema", SCHEMAS)
 @pytest.mark.parametrize("seed", range(4))
 def test_replaying_the_change_feed_reproduces_the_table(schema: str, seed: int, tmp_path: Path) -> None:

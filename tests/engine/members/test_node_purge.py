@@ -18,6 +18,8 @@ from meshnode.model.scope import Scope
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import wall_ms
 
+pytestmark = pytest.mark.slow
+
 MEMBER = site_key(2)
 EVENTS = 1500
 

@@ -224,6 +224,7 @@ EVENTS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(EVENTS, st.integers(0, 12), st.sampled_from((1, 2)), st.booleans(), st.none() | st.integers(0, 30))
 def test_a_purge_equals_never_receiving_the_events(

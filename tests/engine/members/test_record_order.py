@@ -19,6 +19,8 @@ from meshnode.model.membership import Membership
 from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Database
 
+pytestmark = pytest.mark.slow
+
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "membership.json").read_text())
 MESH, FOUNDER = bytes.fromhex(VECTORS["mesh_id"]), bytes.fromhex(VECTORS["founder_public_key"])
 

@@ -6,11 +6,14 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, loopback, note, until
 
 from meshnode import Node
 from meshnode.limits import BATCH_EVENTS
 from meshnode.util.notifier import ChangeNotifier
+
+pytestmark = pytest.mark.slow
 
 ROWS = BATCH_EVENTS * 10
 

@@ -105,6 +105,7 @@ def _with_events(folder: Path, create: str = "CREATE TABLE t (id PRIMARY KEY, a,
     return bench
 
 
+@pytest.mark.slow
 @noticed
 @pytest.mark.parametrize("declared", ["", "TEXT", "DEFAULT 5", "TEXT NOT NULL DEFAULT 'd'", 'DEFAULT "v1"'])
 def test_added_column_is_rebuilt_from_the_log(notice: Notice, declared: str, tmp_path: Path) -> None:
@@ -135,6 +136,7 @@ def test_a_dropped_and_readded_column_is_restored(notice: Notice, declared: str,
     _same(bench, _fresh(bench, create))
 
 
+@pytest.mark.slow
 @noticed
 @pytest.mark.parametrize(
     "statements", [["DROP TABLE t", "CREATE TABLE t (id PRIMARY KEY, a, b)"], ["DELETE FROM t", "VACUUM"]]
@@ -146,6 +148,7 @@ def test_a_dropped_and_recreated_table_is_restored(notice: Notice, statements: l
     assert (bench.digest(), bench.sql("SELECT * FROM t ORDER BY id")) == before
 
 
+@pytest.mark.slow
 def test_a_large_rebuild_spans_transactions_and_accepts_new_events(tmp_path: Path) -> None:
     bench = _with_events(tmp_path, rows=MANY)
     bench.sql("DROP TABLE t")
@@ -289,6 +292,7 @@ class _Stop(BaseException):
     """A simulated crash."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statements",
     [
@@ -365,6 +369,7 @@ EVENTS = st.tuples(st.integers(2, 3), st.integers(1, 12), st.integers(0, 3), st.
 STEPS = st.one_of(st.sampled_from(sorted(CHANGES)), st.lists(EVENTS, min_size=1, max_size=6), st.just("reopen"))
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(STEPS, min_size=2, max_size=10))
 def test_any_order_of_migrations_and_events(steps: list[Any]) -> None:

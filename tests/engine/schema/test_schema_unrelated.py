@@ -64,6 +64,7 @@ def stopped(bench: Bench, statements: list[str]) -> None:
 noticed = pytest.mark.parametrize("notice", [running, stopped])
 
 
+@pytest.mark.slow
 @noticed
 @pytest.mark.parametrize("change", UNRELATED)
 def test_a_change_elsewhere_touches_no_rows(bench: Bench, notice: Notice, change: str) -> None:
@@ -76,6 +77,7 @@ def test_a_change_elsewhere_touches_no_rows(bench: Bench, notice: Notice, change
     assert (bench.sql("SELECT * FROM t"), bench.sql("SELECT * FROM meshnode_rows"), bench.changes()) == before
 
 
+@pytest.mark.slow
 @noticed
 @pytest.mark.parametrize("change", DISTURBING)
 def test_a_replaced_table_or_column_is_refilled(bench: Bench, notice: Notice, change: str) -> None:

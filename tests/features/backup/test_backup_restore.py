@@ -145,6 +145,7 @@ def test_a_large_backup_streams_one_snapshot_while_the_node_writes(home, file, n
     assert ids(new) == ["first", "later"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("encrypt", "keys", "outer"), list(itertools.product([False, True], [None, "k"], [None, "o"])))
 def test_protection_survives_a_restore(tmp_path, file, new, encrypt, keys, outer):
     with running(Home(tmp_path / "home", passphrase=keys, encrypt=encrypt)) as node:

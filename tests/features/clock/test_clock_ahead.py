@@ -78,6 +78,7 @@ async def assert_healthy(*nodes):
         assert not await query(node, "SELECT 1 FROM meshnode_notices WHERE kind IN ('hlc-reuse', 'malformed')")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shift", [600, YEAR_S, 70 * YEAR_S])
 async def test_reissued_writes_beat_what_they_saw_and_lose_to_later_edits(device, shift):
     async with device("a") as a, device("b") as b:
@@ -121,6 +122,7 @@ async def test_originals_stay_void_when_their_date_arrives(device, tmp_path):
             await converged(a, b, row="current", other="b", new="inside the voided period")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restored_after", [0, 2 * YEAR_S])
 async def test_a_backup_with_the_originals_undoes_nothing(device, tmp_path, restored_after):
     await write_offline(device("b"), YEAR_S, row="first")
@@ -292,6 +294,7 @@ async def test_evicted_writes_are_reissued_from_their_rows(device):
             await assert_healthy(a, b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["member", "authority"])
 async def test_changes_that_depend_on_a_future_role_survive_any_order_of_repairs(device, tmp_path, role):
     async with device("a") as a, device("b") as b:

@@ -15,6 +15,8 @@ from meshnode.errors import ConfigError, InviteError, PairingError, UsageError
 from meshnode.features.identity import renewal
 from meshnode.home.directory import Home
 
+pytestmark = pytest.mark.slow
+
 
 async def pair_of_nodes(folder: Path, ports: tuple[int, int]) -> None:
     """Create stopped homes a (the first device) and b, with one row written by a."""

@@ -267,6 +267,7 @@ async def dies(place: str, count: int, what: str, home: Path, file: Path) -> Non
     assert (await run_code(DIES, place, str(count), what, str(home), str(file))).code == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "count", "there"),
     [
@@ -320,6 +321,7 @@ async def test_a_kill_during_export_cleanup_leaves_the_device_in_one_place(
     assert await titles(old) == ["kept", "new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "count", "what"),
     [

@@ -21,6 +21,8 @@ from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.lock import try_lock
 from meshnode.runtime import storage
 
+pytestmark = pytest.mark.slow
+
 OWN_EVENTS = (
     "SELECT event FROM meshnode_log JOIN meshnode_sites ON no = site_no"
     " WHERE site = (SELECT value FROM meshnode_meta WHERE name = 'site') ORDER BY 1"

@@ -21,6 +21,8 @@ from meshnode.errors import MembershipError
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 
+pytestmark = pytest.mark.slow
+
 
 async def holds(client: ControlClient, what: Callable[[], Awaitable[bool]]) -> None:
     """Recheck the condition after every change, and periodically."""

@@ -132,6 +132,7 @@ async def test_a_withdrawn_invite_refuses_new_and_pending_joiners(desk: Process,
     assert (await desk.client.status()).asking == await desk.client.invites() == await desk.client.peers() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", ["approve", "deny"])
 async def test_another_command_can_answer_an_interrupted_prompt(desk: Process, tmp_path: Path, answer: str) -> None:
     asking = await Asking.begin(desk, "--confirm")

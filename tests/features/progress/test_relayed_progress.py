@@ -99,6 +99,7 @@ async def deliver(node, about, data):
     await node.storage.write(lambda engine: report_jobs.update_reports(engine.context, job))
 
 
+@pytest.mark.slow
 async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
     a, b, c, d = await devices.create("abcd")
     await write(a, 1, 2)
@@ -132,6 +133,7 @@ async def test_a_member_that_stops_right_after_syncing_leaves_a_report(devices):
     assert (await a.wait(timeout_s=0)).complete
 
 
+@pytest.mark.slow
 async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tmp_path):
     a, b, c = await devices.create("abc")
     await carry(a, b)

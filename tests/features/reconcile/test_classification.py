@@ -141,6 +141,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("here", [True, False], ids=["here", "there"])
 @pytest.mark.parametrize("planted", FAULTS)
 def test_a_fault_is_found_and_its_row_named_by_either_side(pair: Pair, planted: str, here: bool) -> None:

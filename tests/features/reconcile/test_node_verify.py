@@ -23,6 +23,8 @@ from meshnode.wire import comparison as words
 from meshnode.wire.comparison import Range
 from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest, CompareResponse
 
+pytestmark = pytest.mark.slow
+
 ROWS = 300
 
 

@@ -40,6 +40,7 @@ def test_the_difference_of_any_two_sets_is_found_exactly(seed: int, both: int, o
     assert exchanged.bytes <= BYTES_FIRST + BYTES_EACH * (ours + theirs) * halvings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("differing", [0, 1, 30])
 def test_traffic_grows_with_the_differences_not_the_sets(differing: int) -> None:
     sizes = {}

@@ -8,8 +8,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
 from support.catching_up import catch_up
 from support.nodes import PATIENCE_S, Process, free_port, pair_of_homes
+
+pytestmark = pytest.mark.slow
 
 ROWS = 10_000 * int(os.environ.get("MESHNODE_CASES", "1"))
 PEAK_BYTES = 150 * 10**6

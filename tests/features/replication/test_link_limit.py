@@ -14,6 +14,8 @@ from support.nodes import TABLE, add_notes, free_port, loopback, note, until
 
 from meshnode import Node, join
 
+pytestmark = pytest.mark.slow
+
 MEMBERS = 6
 
 

@@ -9,10 +9,13 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
+import pytest
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
 from support.relay import Conditions, Relay, relay
 
 from meshnode import Node
+
+pytestmark = pytest.mark.slow
 
 EVENTS = 2000  # size of the bulk load
 LIVE = 20  # concurrent writes on the other node

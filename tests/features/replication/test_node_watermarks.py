@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from support.command import meshnode
 from support.nodes import TABLE, add_notes, free_port, linked, loopback, note, until
 
 from meshnode import Node, join
+
+pytestmark = pytest.mark.slow
 
 
 async def level(*nodes: Node) -> None:

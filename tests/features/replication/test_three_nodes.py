@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from support.nodes import KEY, PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, note
 
 from meshnode import Node, join
 
 
+@pytest.mark.slow
 async def test_c_joins_through_a_and_syncs_with_b_while_a_is_offline(tmp_path: Path) -> None:
     ports = free_port(), free_port(), free_port()
     async with Node(tmp_path / "a", config=loopback(port=ports[0], name="a")) as a:

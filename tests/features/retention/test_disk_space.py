@@ -46,6 +46,7 @@ def application(node):
         yield connection
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encrypt", [False, True])
 @pytest.mark.parametrize("command", ["compact", "evict"])
 async def test_the_files_shrink(tmp_path, command, encrypt):

@@ -95,6 +95,7 @@ async def drop_history(node, how):
     assert report.events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["compact", "evict", "evict all"])
 async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
     a, cutoff = await devices.theft("b")
@@ -120,6 +121,7 @@ async def test_a_long_purge_requests_history_over_an_open_connection(devices, mo
     await devices.all_show("good")
 
 
+@pytest.mark.slow
 async def test_a_device_that_joined_through_a_compacted_peer_recovers(devices):
     a, cutoff = await devices.theft("b")
     await drop_history(a, "compact")

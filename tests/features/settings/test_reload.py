@@ -139,6 +139,7 @@ async def test_stopped_node_needs_no_reload_or_restart(tmp_path: Path) -> None:
     assert done.json["digest"] == config_digest(load_config(home / "config.toml"))
 
 
+@pytest.mark.slow
 async def test_real_node_confirms_by_digest_and_reloads_a_saved_file(tmp_path: Path) -> None:
     home = tmp_path / "n"
     async with Node(home, config=loopback(name="desk")):

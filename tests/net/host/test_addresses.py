@@ -71,6 +71,7 @@ def test_a_default_port_fills_in_for_a_missing_one() -> None:
     assert parse_address("box:1", 4747) == Address("box", 1)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=60))
 def test_parsing_never_raises_anything_else(text: str) -> None:
     try:

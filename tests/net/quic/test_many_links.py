@@ -9,6 +9,8 @@ from support.quic import ALICE, BOB, PATIENCE_S, Station, station
 
 from meshnode.net.quic.endpoint import Link
 
+pytestmark = pytest.mark.slow
+
 SMALL, LARGE = sorted((ALICE, BOB), key=lambda key: key.site)
 ROUNDS = 10
 

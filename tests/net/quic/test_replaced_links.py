@@ -182,6 +182,7 @@ async def play(case: Case, source: random.Random, *, dead: bool) -> tuple[list[H
     return hosts, first, second
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(CASES))
 def test_a_dead_link_is_replaced_within_3_s(name: str) -> None:
     async def runs() -> None:

@@ -152,6 +152,7 @@ def test_members_that_reach_each_other_become_one_mesh_within_the_bound(
         assert ring[at - 1] in crowd.links[site], "neighbours stay linked"
 
 
+@pytest.mark.slow
 @few
 @given(MANY, st.integers(2, 3), st.integers(0, 2**32))
 def test_the_mesh_stays_connected_when_members_leave_and_return(sites: list[bytes], most: int, seed: int) -> None:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import sqlite3
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx, no_fault
+
+pytestmark = pytest.mark.slow
 
 POSITIONS = st.lists(
     st.tuples(

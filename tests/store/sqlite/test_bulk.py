@@ -70,6 +70,7 @@ def test_a_damaged_clock_does_not_block_other_events(tmp_path: Path, column: str
     assert bench.deliver(events) == ["applied", "applied", "duplicate"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 8, 128])
 def test_stale_statistics_do_not_cause_full_table_scans(tmp_path: Path, count: int) -> None:
     bench = Bench(tmp_path)

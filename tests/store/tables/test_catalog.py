@@ -63,6 +63,7 @@ def test_replacing_a_table_or_column_is_detected(change: str, t_last: bool) -> N
         assert "t" not in same_tables(before, catalog_of(connection))
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(
     st.lists(st.sampled_from(STATEMENTS), max_size=4), st.lists(st.sampled_from(STATEMENTS), max_size=7), st.booleans()

@@ -169,6 +169,7 @@ def later(bench: Bench) -> list[Event]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("do", [_running, _stopped])
 @pytest.mark.parametrize("kind", REFUSALS)
 def test_a_later_schema_change_is_reported_and_reverting_it_restores_all_rows(
