@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -167,7 +168,12 @@ class Process:
         assert await self._ended(signal.SIGTERM) == 0, self.said
 
     async def __aenter__(self) -> Self:
-        await self.start()
+        try:
+            await self.start()
+        except BaseException:
+            with suppress(ProcessLookupError):
+                await self.__aexit__()  # a leaked node would keep pytest from exiting
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
