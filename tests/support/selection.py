@@ -1,4 +1,4 @@
-"""A pytest plugin that implements the `slow` and `needs` markers and chooses the number of workers."""
+"""A pytest plugin that implements the `slow` and `needs` markers, and sets the test order and worker count."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import pytest
 QUICK = "not slow"
 WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
 MAX_WORKERS = 8  # every worker imports the whole suite
+# Tests that run for minutes start first, so that the other workers do not wait for them at the end.
+LONGEST = ("tests/sim/test_sim.py", "tests/sim/", "tests/engine/apply/test_reference_model.py")
 
 
 def has_paths(config: pytest.Config) -> bool:
@@ -21,6 +23,10 @@ def is_available(requirement: str) -> bool:
     if requirement == "root":
         return os.name == "posix" and os.geteuid() == 0
     return shutil.which(requirement) is not None
+
+
+def start_order(item: pytest.Item) -> int:
+    return next((rank for rank, prefix in enumerate(LONGEST) if item.nodeid.startswith(prefix)), len(LONGEST))
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -42,7 +48,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` is applied
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tests with requirements as slow, and skip those whose requirements are not met."""
+    """Order the tests, mark those with requirements as slow, and skip those whose requirements are not met."""
+    items.sort(key=start_order)
     for item in items:
         requirements = [name for mark in item.iter_markers("needs") for name in mark.args]
         if requirements:
