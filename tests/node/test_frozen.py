@@ -18,7 +18,7 @@ from meshnode._pyinstaller import get_hook_dirs
 from meshnode.cli.registry import COMMANDS
 from meshnode.home.config_file import change_settings
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.needs("ldd")  # PyInstaller runs it on import
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = Path(meshnode.__file__).parent

@@ -47,7 +47,7 @@ def preload() -> None:
     import meshnode
 
     for found in pkgutil.walk_packages(meshnode.__path__, "meshnode."):
-        if not found.name.endswith("__main__"):
+        if not found.name.endswith("__main__") and "._pyinstaller" not in found.name:
             importlib.import_module(found.name)
     for name in LAZY:
         importlib.import_module(name)
