@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -20,7 +21,10 @@ from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-pytest_plugins = ["support.selection", "support.short_paths"]
+pytest_plugins = ["support.selection", "support.temp_root"]
+
+# The tests start Python hundreds of times, and without cached bytecode each start compiles the package again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # A shell starts background jobs with SIGINT ignored, and every process below would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

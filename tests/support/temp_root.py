@@ -1,0 +1,39 @@
+"""A pytest plugin that puts `tmp_path` in a folder with a short path, in memory if possible.
+
+pytest's default path contains the user name and a run number. If it is too long for a Unix socket, nodes fall back to
+a TCP port, and tests that open the control socket or run a node in another network namespace fail.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+
+import pytest
+
+MEMORY = "/dev/shm"
+MIN_FREE_BYTES = 4 << 30
+BASE = pytest.StashKey[str]()
+
+
+def memory_is_usable() -> bool:
+    """Containers often have a small or noexec /dev/shm, and some tests run scripts from `tmp_path`."""
+    if sys.platform != "linux" or not os.access(MEMORY, os.W_OK):
+        return False
+    return not os.statvfs(MEMORY).f_flag & os.ST_NOEXEC and shutil.disk_usage(MEMORY).free >= MIN_FREE_BYTES
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest reads the option
+def pytest_configure(config: pytest.Config) -> None:
+    if config.option.basetemp is None and os.name == "posix":
+        base = tempfile.mkdtemp(prefix="mn", dir=MEMORY if memory_is_usable() else "/tmp")
+        config.option.basetemp = config.stash[BASE] = base
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Delete the temporary files, unless they may help to explain a failure."""
+    if BASE in session.config.stash and not session.testsfailed:
+        shutil.rmtree(session.config.stash[BASE], ignore_errors=True)
