@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sqlite3
+import threading
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,7 @@ from support.nodes import (
 import meshnode
 from meshnode import Config, Home, Node, RowChange, join
 from meshnode.errors import BusyError, IdentityError, NotFoundError, StoreError, TransportError, UsageError
+from meshnode.features.tables import change_cursor
 
 
 async def test_entering_creates_a_mesh_and_exiting_releases_resources(tmp_path: Path) -> None:
@@ -176,13 +178,25 @@ async def test_changes_resume_without_a_gap_across_a_restart(tmp_path: Path) -> 
         await node.put(TABLE, {"id": "n000001"}, {})
 
 
-async def test_changes_start_now_by_default_and_end_with_the_node(tmp_path: Path) -> None:
+async def test_changes_start_now_by_default_and_end_with_the_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin, subscribed = change_cursor.begin, threading.Event()
+
+    def begin_and_signal(tx, since):
+        cursor = begin(tx, since)
+        if since is None:
+            subscribed.set()
+        return cursor
+
+    monkeypatch.setattr(change_cursor, "begin", begin_and_signal)
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
         await node.put(TABLE, {"id": "before"}, {})
         changes = node.changes()
         assert ids(await take(node.changes(since=0), 1)) == ["before"]
         waiting = asyncio.ensure_future(anext(changes))
+        assert await asyncio.to_thread(subscribed.wait, PATIENCE_S)  # the feed reads its start on another thread
         await node.put(TABLE, {"id": "after"}, {"done": 1})
         change = await waiting
         assert (change.key, change.columns, change.site) == ({"id": "after"}, {"done": 1}, (await node.status()).site)
