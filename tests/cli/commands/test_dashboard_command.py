@@ -51,6 +51,7 @@ async def test_url_is_printed_and_works_once(home: Home, node: MemoryNode) -> No
     assert not login_page_path(home.path).exists()
 
 
+@pytest.mark.needs("cat")
 async def test_browser_gets_the_url_in_a_private_file(home: Home, node: MemoryNode, tmp_path: Path) -> None:
     browser, seen = tmp_path / "browser", tmp_path / "seen"
     browser.write_text(BROWSER.format(seen=seen))

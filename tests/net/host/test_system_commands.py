@@ -45,12 +45,14 @@ async def nothing_left(stub: Path) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.needs("cat")
 async def test_stdout_is_returned_unchanged(stub: Path) -> None:
     assert await run_tool(["stub", "a b", "$HOME; exit 3"]) == b"C|a b|$HOME; exit 3|"
     write(stub, r"printf 'a\377\000b\n'")
     assert await run_tool(["stub"]) == b"a\xff\0b\n"
 
 
+@pytest.mark.needs("sleep", "yes")
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
@@ -103,6 +105,7 @@ async def test_missing_and_unrunnable_commands_have_different_errors(stub: Path)
         await run_tool(["stub"])
 
 
+@pytest.mark.needs("sleep")
 @pytest.mark.parametrize("starting", [False, True])
 async def test_a_cancelled_run_leaves_no_process(stub: Path, starting: bool) -> None:
     pipe = f"{stub}.pipe"
