@@ -39,6 +39,7 @@ async def founded(home: Path) -> Result:
     return result
 
 
+@pytest.mark.slow
 async def test_protected_home_opens_only_with_its_passphrase(tmp_path: Path) -> None:
     home = tmp_path / "n"
     made = await founded(home)
@@ -84,6 +85,7 @@ async def test_running_node_asks_once_and_commands_never_ask(tmp_path: Path) -> 
     assert SAID.encode() not in log + rest + status.out.encode()
 
 
+@pytest.mark.slow
 async def test_recovery_key_signs_from_a_protected_file(tmp_path: Path) -> None:
     """This also works with a running node, which is given the passphrase and reads the file itself."""
     home, key = tmp_path / "n", tmp_path / "safe.key"

@@ -16,6 +16,7 @@ from meshnode.codec import cbor
 from meshnode.errors import CodecError
 
 
+@pytest.mark.slow
 @law
 @given(cbor_values)
 def test_round_trip(value: Any) -> None:
@@ -43,6 +44,7 @@ def test_arbitrary_bytes_round_trip_or_raise_codec_error(data: bytes) -> None:
     assert cbor.encode(value) == data
 
 
+@pytest.mark.slow
 @law
 @given(cbor_values, st.data())
 def test_changing_a_byte_changes_the_value_or_raises(value: Any, data: st.DataObject) -> None:

@@ -32,6 +32,7 @@ def judged(data: bytes, public_key: bytes, mesh_id: bytes) -> Any:
     return message
 
 
+@pytest.mark.slow
 @law
 @given(site_keys, mesh_ids, names, row_keys, st.none() | columns, hlcs)
 def test_pycose_verifies_our_events(

@@ -138,6 +138,7 @@ def test_sqlite_temporary_data_stays_in_memory(tmp_path: Path) -> None:
         assert spilled(database._connection), "nothing of this needed a temporary file"
 
 
+@pytest.mark.slow
 async def test_offline_reads_need_the_key(tmp_path: Path) -> None:
     home = tmp_path / "n"
     fd, word = ("--passphrase-fd", "0"), WORD.encode()
@@ -167,6 +168,7 @@ async def test_a_command_reads_the_passphrase_only_once(tmp_path: Path) -> None:
     assert "retired" in retired.err, retired
 
 
+@pytest.mark.slow
 async def test_a_wrong_key_gives_a_clear_error(tmp_path: Path) -> None:
     for name in ("a", "b"):
         assert (await meshnode("init", "--encrypt", home=tmp_path / name)).code == 0
@@ -234,6 +236,7 @@ asyncio.run(identity.renew(Home(folder), invite))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before", "behind", "never"])
 async def test_another_device_has_another_key(tmp_path: Path, when: str) -> None:
     port = free_port()

@@ -177,6 +177,7 @@ async def test_an_introduction_is_at_most_64_kib(tmp_path: Path) -> None:
                     assert (await link.wire.end())[0] == code
 
 
+@pytest.mark.slow
 async def test_retired_sites_get_code_4(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member()

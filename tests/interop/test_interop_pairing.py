@@ -153,6 +153,7 @@ async def test_an_independent_guest_is_admitted(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.slow
 async def test_silent_connections_do_not_block_a_guest(tmp_path: Path) -> None:
     async with running(tmp_path) as here, AsyncExitStack() as strangers:
         port = await opened(here)

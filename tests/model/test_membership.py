@@ -54,6 +54,7 @@ def test_vector_in_every_order(scenario: dict[str, Any]) -> None:
     assert signed == membership
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), st.randoms(use_true_random=False))
 def test_membership_depends_only_on_the_set_of_records(records: list[Record], shuffler: random.Random) -> None:
@@ -71,6 +72,7 @@ def test_uncounted_records_have_no_effect(records: list[Record]) -> None:
     assert evaluate_membership(counting, FOUNDER.public_key) == before
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
 def test_spans_agree_with_judge(records: list[Record]) -> None:

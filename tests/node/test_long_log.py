@@ -91,6 +91,7 @@ async def work_of(home: Home, monkeypatch: pytest.MonkeyPatch) -> tuple[dict[str
     return {labels[0]: number * STEP for labels, number in counts.read().items()}, statements
 
 
+@pytest.mark.slow
 async def test_command_cost_does_not_grow_with_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queries, "ROWS_COUNTED", ROWS_COUNTED)
     homes = [await of_length(tmp_path / str(each), each) for each in (SHORT, LONG)]

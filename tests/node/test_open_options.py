@@ -36,6 +36,7 @@ def test_every_setting_except_database_is_an_override() -> None:
     assert {name: getattr(hint, "__origin__", hint) for name, hint in get_type_hints(Settings).items()} == hints
 
 
+@pytest.mark.slow
 async def test_a_node_joins_by_its_invite_once_and_both_wait_for_each_other(tmp_path: Path) -> None:
     async with Node.open(tmp_path / "a", name="desk", **alone()) as desk:
         invite = (await desk.invite()).invite

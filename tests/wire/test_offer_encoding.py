@@ -121,6 +121,7 @@ def test_bounds(frame: frames.Frame, name: str, full: Any, over: Any) -> None:
     assert raised.value.code is CloseCode.LIMIT
 
 
+@pytest.mark.slow
 @law
 @given(cbor_values)
 def test_any_value_in_place_of_events_is_an_offer_or_a_protocol_error(value: Any) -> None:

@@ -186,6 +186,7 @@ async def test_closed_pipe_causes_no_traceback(home: Home, node: MemoryNode) -> 
     assert await process.wait() == 1
 
 
+@pytest.mark.slow
 async def test_status_peers_digest_invite(home: Home, node: MemoryNode) -> None:
     status = await meshnode("status", "--output", "json", home=home.path)
     assert status.json["running"] is True
@@ -340,6 +341,7 @@ async def test_write_command_uses_a_node_that_starts_while_it_waits(home: Home) 
     lock.release()
 
 
+@pytest.mark.slow
 async def test_version_and_help(home: Home) -> None:
     assert (await meshnode_afresh("--version", home=home.path)).out.startswith("meshnode 0.")
     shown = await meshnode("--help", home=home.path)
@@ -366,6 +368,7 @@ async def test_internal_error_shows_a_traceback_only_in_debug_mode(
         main.main([])
 
 
+@pytest.mark.slow
 async def test_evict_rehydrate_compact(home: Home, node: MemoryNode) -> None:
     evicted = await meshnode("evict", "notes", "--before", "2026-11-30T01:00+01:00", "--output", "json", home=home.path)
     assert (evicted.code, evicted.json["horizon"]) == (0, [1_795_996_800_000, 0])

@@ -95,6 +95,7 @@ async def test_open_invites_are_listed_and_withdrawn(home: Home, node: MemoryNod
     complains(await meshnode("invite", "withdraw", "00" * 8, home=home.path), 1, "no invite")
 
 
+@pytest.mark.slow
 async def test_invalid_arguments_are_refused(home: Home, node: MemoryNode) -> None:
     for arguments, code, says in (
         (["invite", "approve"], 2, "needs a device"),

@@ -77,6 +77,7 @@ def unit_in(tools: Tools) -> Path:
     return unit
 
 
+@pytest.mark.slow
 async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -> None:
     before = await service(node_home, tools, "status", "--output", "json")
     assert (before.code, before.json["installed"], tools.calls()) == (4, False, [])
@@ -132,6 +133,7 @@ async def test_status_reflects_systemd_state(
     assert ("exit-code" in said["says"]) is (result == "exit-code")
 
 
+@pytest.mark.slow
 async def test_modified_service_file_is_reported(node_home: Path, tools: Tools) -> None:
     await service(node_home, tools, "install", "--log-level", "debug")
     unit = unit_in(tools)
@@ -205,6 +207,7 @@ async def test_missing_tool_is_reported(node_home: Path, tools: Tools) -> None:
     assert "`launchctl` not found" in failed.err
 
 
+@pytest.mark.slow
 async def test_launchd_and_windows_tools_run_with_an_untested_note(node_home: Path, tools: Tools) -> None:
     uid = os.getuid()
     done = await service(node_home, tools, "install", manager="launchd")
@@ -257,6 +260,7 @@ async def test_dangling_unit_symlink_is_removed(tmp_path: Path, node_home: Path,
     assert "No service" in (await service(node_home, tools, "remove")).out
 
 
+@pytest.mark.slow
 async def test_unstartable_service_is_not_installed(
     tmp_path: Path, node_home: Path, tools: Tools, cheap_passphrases: None
 ) -> None:

@@ -36,6 +36,7 @@ async def ended(process: Running, number: signal.Signals) -> int | None:
     return process.returncode
 
 
+@pytest.mark.slow
 async def test_up_creates_a_mesh_and_serves_commands(tmp_path: Path) -> None:
     home = tmp_path / "n"
     node = await up(home, "--name", "desk")
@@ -72,6 +73,7 @@ async def test_sighup_during_startup_does_not_stop_the_node(tmp_path: Path, monk
     assert heeded == [True]
 
 
+@pytest.mark.slow
 async def test_a_killed_node_loses_nothing_and_its_home_can_be_used_at_once(tmp_path: Path) -> None:
     home = tmp_path / "n"
     node = await up(home)

@@ -267,6 +267,7 @@ def test_disconnect_during_a_form_logs_no_error(
     assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
 
 
+@pytest.mark.slow
 def test_stalled_unauthenticated_client_is_evicted(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user's program may fill the port. Its stalled connections are evicted for the owner."""
     stalled = threading.Event()

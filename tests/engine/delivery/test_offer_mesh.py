@@ -83,6 +83,7 @@ def test_each_node_is_sent_each_event_once(tmp_path: Path, pairs: list[tuple[int
     assert all(settled(end.node, end.peer) for end in mesh.ends)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pairs", [LINE, STAR, RING, full(4), PENDANT])
 def test_an_event_reaches_every_node_without_a_delay(tmp_path: Path, pairs: list[tuple[int, int]]) -> None:
     count = 1 + max(max(pair) for pair in pairs)

@@ -151,6 +151,7 @@ SENDING = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", SENDING)
 def test_an_unreadable_outbound_stream_stops_alone_until_repaired(tmp_path: Path, what: str) -> None:
     left, right, third = mesh(tmp_path, 3)

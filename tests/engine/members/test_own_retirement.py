@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from support.mesh_context import Device, TestTime
 from support.record_sets import record_sets
@@ -19,6 +20,7 @@ from meshnode.model.record import Record, Retirement
 FIRST, SECOND, THIRD, FOURTH = (site_key(number) for number in range(1, 5))
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
 def test_a_retired_site_gets_proof_of_its_retirement(records: list[Record]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.bundles import export, take
@@ -164,6 +165,7 @@ class World:
                     assert node.site == mark.site or {each.data for each in below} <= events
 
 
+@pytest.mark.slow
 @cases(6)
 @given(actions=st.lists(ACTIONS, min_size=5, max_size=24))
 def test_bundles_lose_no_events_and_overstate_no_watermarks(actions: list[tuple[Any, ...]]) -> None:

@@ -172,6 +172,7 @@ async def test_accepted_future_writes_wait_for_the_command(device):
         await assert_healthy(a, b)
 
 
+@pytest.mark.slow
 async def test_an_absent_peer_that_accepted_the_writes_prevents_automatic_recovery(device, tmp_path):
     async with device("a") as a:
         await join(tmp_path / "c", (await a.invite()).invite, name="c")
@@ -190,6 +191,7 @@ async def test_an_absent_peer_that_accepted_the_writes_prevents_automatic_recove
             await converged(a, b, c, row="c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shift", [0, YEAR_S])
 async def test_a_future_dated_retirement_takes_effect_everywhere(device, tmp_path, shift):
     async with device("a") as a:
@@ -259,6 +261,7 @@ async def test_compaction_does_not_make_a_reissued_write_lose_to_the_value_it_re
             await converged(a, b, row="b", other="b")
 
 
+@pytest.mark.slow
 async def test_originals_that_only_a_peer_still_holds_are_voided_too(device):
     async with device("a") as a, device("b") as b:
         await put(b, row="old")

@@ -130,6 +130,7 @@ def pair_of(conflict: Conflict) -> frozenset[bytes]:
     return frozenset((conflict.ours.event_id, conflict.theirs.event_id))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 6 * CASES))
 def test_two_authors_record_exactly_the_concurrent_pairs(tmp_path: Path, seed: int) -> None:
     run = Run(tmp_path, seed, 2, deletes=seed % 2 == 0)
@@ -147,6 +148,7 @@ def test_two_authors_record_exactly_the_concurrent_pairs(tmp_path: Path, seed: i
     assert left == right
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 3 * CASES))
 def test_relayed_writes_cause_no_false_certain_conflict(tmp_path: Path, seed: int) -> None:
     run = Run(tmp_path, seed, 3, deletes=seed % 2 == 0)

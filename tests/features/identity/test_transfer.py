@@ -48,6 +48,7 @@ def taken(home: Path, file: Path, passphrase: str = WORD) -> None:
     import_device(new, file)
 
 
+@pytest.mark.slow
 async def test_a_lone_device_keeps_its_rows(tmp_path: Path) -> None:
     old, new, file = tmp_path / "old", tmp_path / "new", tmp_path / "usb" / "device"
     file.parent.mkdir()

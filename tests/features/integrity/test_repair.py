@@ -79,6 +79,7 @@ BY_HAND: dict[str, Callable[[Bench], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BY_HAND)
 def test_tampered_state_is_restored_from_the_log(bench: Bench, kind: str) -> None:
     before = contents(bench)
@@ -152,6 +153,7 @@ LOST: dict[str, str] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", LOST)
 @pytest.mark.parametrize("whose", ["its own", "another's"])
 def test_a_lost_event_is_refetched_and_its_stream_resumes(tmp_path: Path, how: str, whose: str) -> None:

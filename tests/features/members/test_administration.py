@@ -58,6 +58,7 @@ async def agree(*nodes: Node) -> None:
         await until(node, same)
 
 
+@pytest.mark.slow
 async def test_members_lists_role_voucher_and_join_time(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b", "c") as (a, b, c):
         made = await a.set_role("b", "authority")
@@ -252,6 +253,7 @@ async def test_a_retired_device_cannot_sign_with_the_recovery_key(tmp_path: Path
         assert next(view.role for view in await a.members()) == "authority"
 
 
+@pytest.mark.slow
 async def test_a_device_added_after_the_cutoff_needs_a_new_vouch(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b", "c") as (a, b, c):
         recovery = str(tmp_path / "recovery")

@@ -108,6 +108,7 @@ async def test_denial_refuses_the_joiner(desk: Process, tmp_path: Path) -> None:
     assert not (tmp_path / "lap" / "incarnation").exists()
 
 
+@pytest.mark.slow
 async def test_a_withdrawn_invite_refuses_new_and_pending_joiners(desk: Process, tmp_path: Path) -> None:
     waiting = await Asking.begin(desk, "--wait")
     (listed,) = (await meshnode("invite", "list", "--output", "json", home=desk.home)).json
@@ -257,6 +258,7 @@ async def test_a_reinstalled_device_is_a_new_site(tmp_path: Path) -> None:
         assert [peer.name for peer in await desk.peers()] == ["lap", "lap"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("word", "code"), [("y", 0), ("n", 2), ("", 2)])
 async def test_join_shows_the_inviter_and_waits_for_confirmation(tmp_path: Path, word: str, code: int) -> None:
     """This needs a terminal. Without one, only `--yes` confirms."""

@@ -288,6 +288,7 @@ class Answers:
         return Joined(answer.records, membership, "nas"), "127.0.0.1:4747"
 
 
+@pytest.mark.slow
 async def test_a_joiner_stopped_at_any_step_can_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Copy the home before each step. `join` with the same invite must complete every copy."""
     inviter = Device.founded(tmp_path / "inviter.db", FIRST, TestTime(wall_ms()))

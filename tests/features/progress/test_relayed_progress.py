@@ -197,6 +197,7 @@ async def test_events_that_the_relay_does_not_carry_are_waited_for(devices):
     assert [(each.name, each.behind, each.ahead) for each in (await a.wait(timeout_s=0)).behind] == [("c", 3, 1)]
 
 
+@pytest.mark.slow
 async def test_history_compacted_on_the_relay_is_not_waited_for(devices):
     a, b, c = await devices.create("abc")
     for title in ("first", "second"):
@@ -231,6 +232,7 @@ async def test_cached_sums_follow_removals_from_the_log(devices):
     await a.storage.write(lambda engine: engine.context.transact(check))
 
 
+@pytest.mark.slow
 async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices, capsys):
     a, b, c, _ = await devices.create("abcd")
     async with together(a, b):

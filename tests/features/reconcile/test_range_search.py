@@ -58,6 +58,7 @@ def test_items_with_a_common_prefix_are_distinguished() -> None:
     assert (list(narrowing.ours.items), list(narrowing.theirs.items)) == ([same[0]], [same[-1]])
 
 
+@pytest.mark.slow
 def test_differences_beyond_the_limit_are_counted() -> None:
     narrowing, _ = narrowed(SetSide(items(1, 5_000)), SetSide([]))
     assert 0 < len(narrowing.ours.items) <= COMPARE_NAMED

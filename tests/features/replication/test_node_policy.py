@@ -57,6 +57,7 @@ async def complete(*nodes: Node) -> None:
         assert result.complete, result
 
 
+@pytest.mark.slow
 async def test_a_class_changes_under_a_live_link(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
         assert (await a.classify(TABLE, "private")).classes == {TABLE: "private"}

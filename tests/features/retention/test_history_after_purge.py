@@ -111,6 +111,7 @@ async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
     assert (await a.check()).differences == []
 
 
+@pytest.mark.slow
 async def test_a_long_purge_requests_history_over_an_open_connection(devices, monkeypatch):
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
     a, cutoff = await devices.theft("b")

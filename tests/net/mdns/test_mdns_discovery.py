@@ -312,6 +312,7 @@ async def test_excess_non_members_are_neither_read_nor_cached() -> None:
         await rig.until(lambda: any(one.verified for one in rig.discovery.sightings()))
 
 
+@pytest.mark.slow
 async def test_zeroconf_retains_no_records_from_a_flood() -> None:
     """Cached records would be sent with every query and scanned by every new browser."""
     made: list[Responder] = []

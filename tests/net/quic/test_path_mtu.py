@@ -168,6 +168,7 @@ def test_lost_probes_do_not_shrink_the_congestion_window() -> None:
     assert wire.sent.count(1232) >= TRIES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("told", [True, False], ids=["by-the-interface", "by-losses"])
 @pytest.mark.parametrize("limit", [1200, 1250])
 def test_a_transfer_recovers_quickly_from_an_mtu_drop(told: bool, limit: int) -> None:

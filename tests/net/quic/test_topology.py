@@ -135,6 +135,7 @@ MANY = st.sets(st.integers(1, 60_000), min_size=3, max_size=14).map(
 )
 
 
+@pytest.mark.slow
 @few
 @given(MANY, st.integers(2, 4), st.integers(0, 2**32), st.booleans())
 def test_members_that_reach_each_other_become_one_mesh_within_the_bound(
