@@ -15,14 +15,14 @@ from support.lan_mesh import LanMesh, links_to, row_at
 from support.nodes import TABLE
 
 from meshnode.api.interface import Operations
-from meshnode.net.host.network_changes import POLL_S, SLEPT_S
+from meshnode.limits import HANDSHAKE_S
 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 # Detect a silent connection after 1.5 s instead of 45 s, so that failed dials soon increase the backoff.
-# HANDSHAKE_S also limits the hello exchange. If it is much shorter, good connections time out on a busy machine.
-IMPATIENT = {"KEEP_ALIVE_S": 0.5, "SILENCE_S": 1.5, "HANDSHAKE_S": 2.0}
-AWAY_S = POLL_S + SLEPT_S + 1.0  # long enough for dials to fail, and for the stopped node to detect that it slept
+# The hello exchange keeps its usual timeout: it waits for the database, which takes longer on a busy machine.
+IMPATIENT = {"KEEP_ALIVE_S": 0.5, "SILENCE_S": 1.5, "HANDSHAKE_S": 0.5, "HELLO_S": HANDSHAKE_S}
+AWAY_S = 4.0  # outage duration, longer than the peers' silence timeout
 RESUME_S = 3.5  # from the end of the outage to the first row
 PAUSE_S = 0.005  # interval between application writes
 CHANGE_S = 5.0  # from a change of addresses to the next row, with the usual limits

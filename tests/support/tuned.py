@@ -1,6 +1,8 @@
 """Run `meshnode` with overridden limits, so that tests need not wait for the default timeouts.
 
 python tests/support/tuned.py '{"SILENCE_S": 3}' --home HOME up
+
+`HELLO_S` sets the timeout of the hello exchange, which otherwise follows `HANDSHAKE_S`.
 """
 
 from __future__ import annotations
@@ -17,10 +19,14 @@ if __name__ == "__main__":
     pace = {name.removeprefix("Pace."): chosen.pop(name) for name in list(chosen) if name.startswith("Pace.")}
     DiscoveryTiming.__init__.__defaults__ = tuple(pace.pop(each.name, each.default) for each in fields(DiscoveryTiming))
     assert not pace, pace
+    hello_s = chosen.pop("HELLO_S", None)
     for name, value in chosen.items():
         assert hasattr(limits, name), name
         setattr(limits, name, value)  # before anything reads it
 
     from meshnode.cli.main import main
+    from meshnode.features.replication import session_driver
 
+    if hello_s is not None:
+        session_driver.HANDSHAKE_S = hello_s
     sys.exit(main())
