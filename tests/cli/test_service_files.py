@@ -12,7 +12,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from support.service_words import line_of, systemd_words, windows_words
+from support.service_parsers import line_of, systemd_words, windows_words
 
 from meshnode.cli.service.description import Service, parse_service, program_command
 from meshnode.cli.service.installer import inspect
@@ -132,6 +132,7 @@ def test_a_program_that_systemd_would_not_run_is_refused(path: str) -> None:
         systemd().text(replace(USUAL, program=(path, *USUAL.program[1:])))
 
 
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     """systemd checks that the program exists, so a hostile path passes only if it was quoted correctly."""
     units = []

@@ -13,6 +13,8 @@ from compat.builds import FORMATS, PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device,
 from compat.generate import ATTACH, ENCRYPTED_FORMATS, LATER
 from meshnode import Config, Node
 
+pytestmark = pytest.mark.slow
+
 READ_ONLY = (
     *("status", "peers", "members", "table list", "rows notes", "get notes id=kept", "get notes id=deleted --explain"),
     *("digest", "events --verify", "conflicts", "notices", "sync-state", "frontier", "metrics"),
@@ -123,6 +125,7 @@ def test_a_device_can_be_exported_before_it_is_migrated(unpack, tmp_path):
     assert_reports(tmp_path / "new", expected)
 
 
+@pytest.mark.needs("git", "tar")
 async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, build_of, tmp_path):
     unpack("format-4")
     home, old = tmp_path / "desk", build_of(FORMATS[4])

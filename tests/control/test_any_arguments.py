@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from starlette.types import Message
-from support.api import Answer, Judge
+from support.api import Answer, ResponseValidator
 from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, loopback
 
 from meshnode import Node
@@ -22,6 +22,8 @@ from meshnode.control import requests
 from meshnode.control.app import control_app, document_bytes
 from meshnode.control.responses import INTERNAL
 from meshnode.control.routes import ROUTES, Route
+
+pytestmark = pytest.mark.slow
 
 MESSAGE_CHARACTERS: Final = 5000  # limit for any error message; a path has at most 4096 characters
 LONG: Final = "x" * 20_000
@@ -165,7 +167,7 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Ru
 def test_operation_responds_as_documented_to_any_arguments(name: str, asked: tuple[asyncio.Runner, Node]) -> None:
     runner, node = asked
     operation = ROUTES[f"/v1/{name}"]
-    judge = Judge(json.loads(document_bytes()))
+    judge = ResponseValidator(json.loads(document_bytes()))
 
     @settings(max_examples=EXAMPLES, deadline=None)
     @given(asking(operation.takes), st.booleans())

@@ -39,6 +39,7 @@ def orders(records: list[bytes], shuffler: random.Random) -> Iterator[Sequence[b
         yield order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", VECTORS["scenarios"], ids=lambda scenario: scenario["name"])
 def test_vector_in_every_order(scenario: dict[str, Any]) -> None:
     founder_key = bytes.fromhex(VECTORS["founder_public_key"])
@@ -53,6 +54,7 @@ def test_vector_in_every_order(scenario: dict[str, Any]) -> None:
     assert signed == membership
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), st.randoms(use_true_random=False))
 def test_membership_depends_only_on_the_set_of_records(records: list[Record], shuffler: random.Random) -> None:
@@ -70,6 +72,7 @@ def test_uncounted_records_have_no_effect(records: list[Record]) -> None:
     assert evaluate_membership(counting, FOUNDER.public_key) == before
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
 def test_spans_agree_with_judge(records: list[Record]) -> None:
@@ -83,6 +86,7 @@ def test_spans_agree_with_judge(records: list[Record]) -> None:
             assert inside == (membership.judge(site, hlc) is None)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), record_sets())
 def test_newly_accepted_spans_are_detected(first: list[Record], second: list[Record]) -> None:

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from queue import SimpleQueue
 
+import pytest
 from support.nodes import free_port
 from support.screen import screen
 
@@ -16,6 +17,8 @@ from meshnode import BlockingNode, Home
 from meshnode._pyinstaller import get_hook_dirs
 from meshnode.cli.registry import COMMANDS
 from meshnode.home.config_file import change_settings
+
+pytestmark = pytest.mark.needs("ldd")  # PyInstaller runs it on import
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = Path(meshnode.__file__).parent
@@ -32,7 +35,9 @@ def freeze(script: Path, folder: Path) -> Path:
     return folder / "dist" / script.stem / script.stem
 
 
+@pytest.mark.needs("Xvfb", "objdump")
 def test_a_frozen_app_syncs_with_a_regular_node(tmp_path: Path) -> None:
+    pytest.importorskip("tkinter", exc_type=ImportError)
     program = freeze(ROOT / "examples" / "notes_tk.py", tmp_path)
     assert not (program.parent / "_internal" / "meshnode" / "control").exists()  # an embedded node has no pages
     ports = {"desk": free_port(), "lap": free_port()}

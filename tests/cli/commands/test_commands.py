@@ -51,6 +51,7 @@ async def test_table_add_and_list(home: Home, node: MemoryNode) -> None:
     assert [json.loads(line)["table"] for line in before.out.splitlines()] == ["notes", "s.t"]
 
 
+@pytest.mark.slow
 async def test_table_class_and_policy(home: Home, node: MemoryNode) -> None:
     added = await meshnode(
         "table", "add", "t", "--key", "id:TEXT", "--class", "raw", "--output", "json", home=home.path
@@ -95,6 +96,7 @@ async def test_identity_commands(home: Home, node: MemoryNode) -> None:
     complains(await meshnode("identity", "renew", "x", "--timeout", "0", home=home.path), 2, "--timeout")
 
 
+@pytest.mark.slow
 async def test_delivery_state_commands(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("sync-state", home=home.path)
     assert shown.code == 0
@@ -184,6 +186,7 @@ async def test_closed_pipe_causes_no_traceback(home: Home, node: MemoryNode) -> 
     assert await process.wait() == 1
 
 
+@pytest.mark.slow
 async def test_status_peers_digest_invite(home: Home, node: MemoryNode) -> None:
     status = await meshnode("status", "--output", "json", home=home.path)
     assert status.json["running"] is True
@@ -218,6 +221,7 @@ async def test_members(home: Home, node: MemoryNode) -> None:
     assert [json.loads(line)["by_site"] for line in one_a_line.out.splitlines()] == ["00" * 16, SITE]
 
 
+@pytest.mark.slow
 async def test_vouch_role_retire_leave(home: Home, node: MemoryNode, tmp_path: Path) -> None:
     vouched = await meshnode("vouch", "nas", "--name", "n", "--output", "json", home=home.path)
     assert (vouched.json["kind"], vouched.json["name"]) == ("vouch", "n")
@@ -265,6 +269,7 @@ async def test_wait_lists_members_that_are_behind(home: Home, node: MemoryNode) 
     assert (result.code, result.json["complete"]) == (2, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code", "says"),
     [
@@ -336,6 +341,7 @@ async def test_write_command_uses_a_node_that_starts_while_it_waits(home: Home) 
     lock.release()
 
 
+@pytest.mark.slow
 async def test_version_and_help(home: Home) -> None:
     assert (await meshnode_afresh("--version", home=home.path)).out.startswith("meshnode 0.")
     shown = await meshnode("--help", home=home.path)
@@ -362,6 +368,7 @@ async def test_internal_error_shows_a_traceback_only_in_debug_mode(
         main.main([])
 
 
+@pytest.mark.slow
 async def test_evict_rehydrate_compact(home: Home, node: MemoryNode) -> None:
     evicted = await meshnode("evict", "notes", "--before", "2026-11-30T01:00+01:00", "--output", "json", home=home.path)
     assert (evicted.code, evicted.json["horizon"]) == (0, [1_795_996_800_000, 0])

@@ -17,11 +17,11 @@ from meshnode.home.lock import try_lock
 
 # The fake tool logs its arguments, and responds with the first line of `answers` that matches one of them.
 TOOL = r"""#!/bin/sh
-here=$(dirname "$0")
+here=${0%/*}
 printf '%s\n' "${0##*/} $*" >> "$here/calls"
 while IFS='|' read -r word code says; do
     case " $* " in
-    *" $word "*) [ "$code" -eq 0 ] && echo "$says" | tr ';' '\n' || echo "$says" >&2; exit "$code" ;;
+    *" $word "*) [ "$code" -eq 0 ] && (set -f; IFS=';'; printf '%s\n' $says) || echo "$says" >&2; exit "$code" ;;
     esac
 done < "$here/answers"
 exit 0
@@ -77,6 +77,7 @@ def unit_in(tools: Tools) -> Path:
     return unit
 
 
+@pytest.mark.slow
 async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -> None:
     before = await service(node_home, tools, "status", "--output", "json")
     assert (before.code, before.json["installed"], tools.calls()) == (4, False, [])
@@ -114,6 +115,7 @@ async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -
     assert "No service" in nothing.out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("active", "result", "code"), [("active", "success", 0), ("inactive", "success", 3), ("failed", "exit-code", 3)]
 )
@@ -131,6 +133,7 @@ async def test_status_reflects_systemd_state(
     assert ("exit-code" in said["says"]) is (result == "exit-code")
 
 
+@pytest.mark.slow
 async def test_modified_service_file_is_reported(node_home: Path, tools: Tools) -> None:
     await service(node_home, tools, "install", "--log-level", "debug")
     unit = unit_in(tools)
@@ -204,6 +207,7 @@ async def test_missing_tool_is_reported(node_home: Path, tools: Tools) -> None:
     assert "`launchctl` not found" in failed.err
 
 
+@pytest.mark.slow
 async def test_launchd_and_windows_tools_run_with_an_untested_note(node_home: Path, tools: Tools) -> None:
     uid = os.getuid()
     done = await service(node_home, tools, "install", manager="launchd")
@@ -256,6 +260,7 @@ async def test_dangling_unit_symlink_is_removed(tmp_path: Path, node_home: Path,
     assert "No service" in (await service(node_home, tools, "remove")).out
 
 
+@pytest.mark.slow
 async def test_unstartable_service_is_not_installed(
     tmp_path: Path, node_home: Path, tools: Tools, cheap_passphrases: None
 ) -> None:

@@ -48,6 +48,7 @@ def taken(home: Path, file: Path, passphrase: str = WORD) -> None:
     import_device(new, file)
 
 
+@pytest.mark.slow
 async def test_a_lone_device_keeps_its_rows(tmp_path: Path) -> None:
     old, new, file = tmp_path / "old", tmp_path / "new", tmp_path / "usb" / "device"
     file.parent.mkdir()
@@ -267,6 +268,7 @@ async def dies(place: str, count: int, what: str, home: Path, file: Path) -> Non
     assert (await run_code(DIES, place, str(count), what, str(home), str(file))).code == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "count", "there"),
     [
@@ -320,6 +322,7 @@ async def test_a_kill_during_export_cleanup_leaves_the_device_in_one_place(
     assert await titles(old) == ["kept", "new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "count", "what"),
     [

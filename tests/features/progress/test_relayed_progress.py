@@ -99,6 +99,7 @@ async def deliver(node, about, data):
     await node.storage.write(lambda engine: report_jobs.update_reports(engine.context, job))
 
 
+@pytest.mark.slow
 async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
     a, b, c, d = await devices.create("abcd")
     await write(a, 1, 2)
@@ -132,6 +133,7 @@ async def test_a_member_that_stops_right_after_syncing_leaves_a_report(devices):
     assert (await a.wait(timeout_s=0)).complete
 
 
+@pytest.mark.slow
 async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tmp_path):
     a, b, c = await devices.create("abc")
     await carry(a, b)
@@ -195,6 +197,7 @@ async def test_events_that_the_relay_does_not_carry_are_waited_for(devices):
     assert [(each.name, each.behind, each.ahead) for each in (await a.wait(timeout_s=0)).behind] == [("c", 3, 1)]
 
 
+@pytest.mark.slow
 async def test_history_compacted_on_the_relay_is_not_waited_for(devices):
     a, b, c = await devices.create("abc")
     for title in ("first", "second"):
@@ -229,6 +232,7 @@ async def test_cached_sums_follow_removals_from_the_log(devices):
     await a.storage.write(lambda engine: engine.context.transact(check))
 
 
+@pytest.mark.slow
 async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices, capsys):
     a, b, c, _ = await devices.create("abcd")
     async with together(a, b):

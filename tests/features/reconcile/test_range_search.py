@@ -40,6 +40,7 @@ def test_the_difference_of_any_two_sets_is_found_exactly(seed: int, both: int, o
     assert exchanged.bytes <= BYTES_FIRST + BYTES_EACH * (ours + theirs) * halvings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("differing", [0, 1, 30])
 def test_traffic_grows_with_the_differences_not_the_sets(differing: int) -> None:
     sizes = {}
@@ -57,6 +58,7 @@ def test_items_with_a_common_prefix_are_distinguished() -> None:
     assert (list(narrowing.ours.items), list(narrowing.theirs.items)) == ([same[0]], [same[-1]])
 
 
+@pytest.mark.slow
 def test_differences_beyond_the_limit_are_counted() -> None:
     narrowing, _ = narrowed(SetSide(items(1, 5_000)), SetSide([]))
     assert 0 < len(narrowing.ours.items) <= COMPARE_NAMED
