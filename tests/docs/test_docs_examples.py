@@ -14,6 +14,8 @@ from support.command import TIMEOUT_S, ended, environment
 from support.lan import Lan, lan_available
 from support.manual import ROOT, blocks
 
+pytestmark = pytest.mark.needs("root", "ip", "tc", "sqlite3", "curl")
+
 EXAMPLE_OUTPUT = {
     "two_nodes.py": "[Note(id='n1', title='Milk', done=False)]\n",
     "sensor_log.py": """\

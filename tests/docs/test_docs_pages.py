@@ -115,6 +115,7 @@ def test_readme_has_the_install_and_test_commands():
     ]
 
 
+@pytest.mark.needs("bash")
 def test_ci_script_is_executable_and_parses():
     script = ROOT / ".ci" / "run"
     assert os.access(script, os.X_OK)

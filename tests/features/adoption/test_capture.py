@@ -309,6 +309,7 @@ def raw(bench: Bench, sql: bytes) -> None:
     subprocess.run(["sqlite3", str(bench.path)], input=sql, check=True)
 
 
+@pytest.mark.needs("sqlite3")
 def test_a_non_utf8_name_blocks_only_its_own_table(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     for name in ("t", "s"):

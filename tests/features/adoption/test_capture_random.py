@@ -22,6 +22,8 @@ from meshnode.features.integrity.findings import Findings
 from meshnode.model.event import Event
 from meshnode.store.log import event_log
 
+pytestmark = pytest.mark.slow
+
 TABLES = {
     "rowid": "CREATE TABLE t (id TEXT PRIMARY KEY, a, b INTEGER, c DEFAULT 'new')",
     "without-rowid": "CREATE TABLE t (id TEXT NOT NULL PRIMARY KEY, a, b, c NOT NULL DEFAULT 'new') WITHOUT ROWID",

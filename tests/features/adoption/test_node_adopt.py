@@ -22,6 +22,8 @@ from meshnode.errors import RegistrationError
 from meshnode.features.adoption import service as adoption_service
 from meshnode.store.sqlite.database import Database
 
+pytestmark = pytest.mark.needs("sqlite3")
+
 SCHEMA = """
 CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, done INTEGER NOT NULL DEFAULT 0);
 CREATE TABLE tags (note TEXT, tag TEXT, PRIMARY KEY (note, tag)) WITHOUT ROWID;

@@ -9,6 +9,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from support.attached import Item, attached, serving_node
 from support.nodes import PATIENCE_S
 
@@ -18,6 +19,8 @@ from meshnode.features.apps.projection import Projection
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
 from meshnode.util.notifier import ChangeNotifier
+
+pytestmark = pytest.mark.slow
 
 APP = """
 import asyncio, sys
