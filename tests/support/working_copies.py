@@ -1,0 +1,182 @@
+"""Devices with an adopted file each, on real databases, with the clock and the delivery controlled by the test."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from contextlib import closing, contextmanager
+
+from meshnode.features.adoption import file_conflicts, lifecycle, resolution
+from meshnode.features.adoption.lifecycle import Request
+from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.model.tokens import plain_name, without_internal
+from meshnode.store.log import event_log
+from meshnode.store.tables import adopted_files
+from support.engines import Bench
+from support.mesh_context import TestTime
+
+
+class Killed(Exception):
+    """The node dies."""
+
+
+class Device:
+    """A node and its application. It is also the `Host` of the working copy."""
+
+    def __init__(self, folder, number, time):
+        self.number, self.time = number, time
+        self.bench = Bench(folder, own=number, time=time, name=f"store-{number}.db")
+        self.path = folder / f"app-{number}.db"
+        self.functions = {}  # the application's own SQL functions
+        self.is_caught_up = True
+        self.fuse = None  # moments before and after the store's commits until the node dies
+        self.received = {}  # the last log position received from each device
+        self.copy = None
+
+    # --- Host
+
+    def transact(self, job):
+        context = self.bench.engine.context
+        self._burn()
+        result = context.transact(lambda tx: job(context, tx))
+        self._burn()
+        return result
+
+    def caught_up(self):
+        return self.is_caught_up
+
+    def progress(self, phase, done, total):
+        pass
+
+    def _burn(self):
+        if self.fuse is not None:
+            self.fuse -= 1
+            if self.fuse < 0:
+                self.fuse = None
+                raise Killed
+
+    # --- The application
+
+    @contextmanager
+    def app(self, *, foreign_keys=True):
+        self.time.now_ms += 10
+        with closing(sqlite3.connect(self.path, isolation_level=None, timeout=0)) as db:
+            db.create_function("julianday", 0, lambda: self.time.now_ms / 86_400_000 + 2440587.5)
+            for name, function in self.functions.items():
+                db.create_function(name, -1, function, deterministic=True)
+            db.execute(f"PRAGMA foreign_keys = {foreign_keys}")
+            db.execute("PRAGMA synchronous = OFF")
+            yield db
+
+    def do(self, script, **options):
+        with self.app(**options) as db:
+            db.executescript(script)
+
+    def query(self, sql, *values):
+        with self.app() as db:
+            return db.execute(sql, values).fetchall()
+
+    def back_up(self):
+        """Return the file's content, as the application's own backup would have it."""
+        return self.path.read_bytes()
+
+    def put_back(self, backup):
+        self.path.write_bytes(backup)
+
+    # --- The node
+
+    def adopt(self, **request):
+        self._touch()
+        known = self.transact(lambda _, tx: adopted_files.find(tx, self.path.parent, self.path, released=True))
+        proposal = lifecycle.propose(self, self.path, known, Request(**request), is_store=False)
+        file = self.transact(lambda _, tx: adopted_files.save(tx, str(self.path), proposal.options, proposal.state))
+        self.copy = WorkingCopy(file.no, self.path, self)
+        self.settle(strict=False)
+        return proposal
+
+    def release(self):
+        self.settle()
+        return lifecycle.release(self, self.path, self.transact(lambda _, tx: adopted_files.read_all(tx)[0]))
+
+    def restart(self):
+        self.bench.reopen()
+        self.copy = WorkingCopy(self.copy.session.file_no, self.path, self)
+
+    def settle(self, *, strict=True):
+        """Run rounds until there is nothing to do, and return why the file is not current."""
+        self._touch()
+        for _ in range(100):
+            step = self.copy.step()
+            if not step.more:
+                assert not (strict and step.problem and not step.is_routine), step.problem
+                return step.problem
+        raise AssertionError("the working copy does not settle")
+
+    def _touch(self):
+        os.utime(self.path, ns=(self.time.now_ms * 10**6,) * 2)
+
+    def own_log(self, after=0):
+        """Return the positions and events that this device has signed."""
+        found = self.bench.sql("SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY 1", after)
+        events = ((position, event_log.parse(data)) for position, data in found)
+        return [(position, event) for position, event in events if event.site == self.bench.key.site]
+
+    def signed(self, skip=0):
+        """Return the table, key and columns of this device's events, without tokens."""
+        return [
+            (
+                plain_name(event.table),
+                *without_internal(event.key).values(),
+                event.columns and without_internal(event.columns),
+            )
+            for _, event in self.own_log()[skip:]
+        ]
+
+    def receive(self, author, limit=None):
+        """Deliver an author's next events to the store, and return their number."""
+        events = author.own_log(self.received.get(author.number, 0))[:limit]
+        if events:
+            self.bench.deliver([event for _, event in events], peer=author.number)
+            self.received[author.number] = events[-1][0]
+        return len(events)
+
+    def conflicts(self, *, everything=False):
+        return self.bench.read(lambda tx: file_conflicts.page(tx, table_no=None, everything=everything, limit=10_000))
+
+    def resolve(self, conflict, *, first):
+        session = self.copy.session
+        session.run(lambda workspace: resolution.resolve(workspace, conflict, session.blocks, prefer_first=first))
+        self.settle()
+
+
+def devices(folder, count=2):
+    time = TestTime()
+    return [Device(folder, number + 1, time) for number in range(count)]
+
+
+def adopted(folder, schema, rows="", count=2, **request):
+    """Return synced devices that have adopted files with this schema. The first one brought the rows."""
+    made = devices(folder, count)
+    for device in made:
+        device.do(schema + ";" + (rows if device is made[0] else ""))
+        device.adopt(**request)
+    sync(*made)
+    return made
+
+
+def sync(*members, strict=True):
+    """Exchange events until there are no more."""
+    for _ in range(20):
+        for device in members:
+            device.settle(strict=strict)
+        if not sum(one.receive(other) for one in members for other in members if one is not other):
+            return
+    raise AssertionError("the devices keep producing events")
+
+
+def agreed(members, sql):
+    """Sync, and return the result of a query, which must be the same on every device."""
+    sync(*members)
+    first, *others = (device.query(sql) for device in members)
+    assert others == [first] * len(others)
+    return first
