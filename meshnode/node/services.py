@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from meshnode.features.conflicts.service import ConflictService
     from meshnode.features.doctor.service import DoctorService
     from meshnode.features.identity.service import IdentityService
-    from meshnode.features.integrity.operations import IntegrityService
+    from meshnode.features.integrity.service import IntegrityService
     from meshnode.features.members.queries import MemberQueries
     from meshnode.features.members.service import MemberService
     from meshnode.features.pairing.service import PairingService
@@ -160,7 +160,7 @@ class Services:
 
     @cached_property
     def integrity(self) -> IntegrityService:
-        from meshnode.features.integrity.operations import IntegrityService
+        from meshnode.features.integrity.service import IntegrityService
 
         return IntegrityService(self._runtime)
 

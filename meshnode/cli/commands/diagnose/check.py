@@ -39,7 +39,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _print(report: CheckReport, *, repaired: bool) -> None:
-    from meshnode.features.integrity.service import NOT_SALVAGED
+    from meshnode.features.integrity.report import NOT_SALVAGED
 
     for each in report.mendings:
         line = f"{' '.join(filter(None, (each.table, each.where)))}: {each.what}"

@@ -1,0 +1,77 @@
+"""Run `check` and its in-place repair, and build the report (profile §5)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from types import ModuleType
+from typing import Final
+
+from meshnode.api.views.common import CheckReport, DifferenceView
+from meshnode.errors import REPAIR_ADVICE, DamagedError
+from meshnode.features.integrity.check import check_node
+from meshnode.features.integrity.findings import Difference, Findings
+from meshnode.limits import BATCH_EVENTS
+from meshnode.model.membership import Membership
+from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite.database import Tx
+
+NOT_SALVAGED: Final = "not salvaged"  # `where` of a `mendings` entry that reports a loss
+ROUNDS: Final = 3  # rows that depend on damaged events are found only after those events are removed
+
+
+def check_report(tx: Tx, sqlite: ModuleType, membership: Membership) -> CheckReport:
+    """Recompute rows and clocks from the log; signatures are verified under the keys of `membership`."""
+    return view_of(check_node(tx, sqlite, membership.key_of))
+
+
+async def check_and_repair(
+    storage: Storage, membership: Callable[[Tx], Membership], reconnect: Callable[[], Awaitable[None]]
+) -> CheckReport:
+    """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead."""
+    from meshnode.features.integrity.reconstruct import restore_own_events
+    from meshnode.features.integrity.repair import RepairJob  # loads the engine
+
+    async def check() -> Findings:
+        return await storage.read_isolated(lambda tx: check_node(tx, storage.file.sqlite, membership(tx).key_of))
+
+    first = found = await check()
+    if found.needs_rebuild:
+        raise DamagedError(
+            f"the database {storage.file.path} must be rebuilt ({found.differences[0].what}): stop the program that "
+            f"runs this node, then {REPAIR_ADVICE}"
+        )
+    for _ in range(ROUNDS):
+        if not found.mendable:
+            break
+        mendable = found.mendable
+        job = await storage.write(lambda engine, mendable=mendable: RepairJob(engine.context, mendable))  # type: ignore[misc]
+        while await storage.write(lambda _, job=job: job.step()):  # type: ignore[misc]
+            pass
+        for start in range(0, len(mendable.rows), BATCH_EVENTS):
+            keys = mendable.rows[start : start + BATCH_EVENTS]
+            await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
+        if mendable.streams or mendable.gaps or mendable.damaged:
+            await reconnect()
+        found = await check()
+    return view_of(found, first)
+
+
+def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
+    """Build a report. Differences that were in `before` and are now gone are listed as repaired."""
+    left = {(each.table, each.where) for each in found.differences}
+    gone = [each for each in before.differences if (each.table, each.where) not in left] if before else []
+    return CheckReport(
+        events=found.events,
+        tables=found.tables,
+        rows=found.rows,
+        given=found.given,
+        count=found.count,
+        differences=_views(found.differences),
+        mended=max(before.count - found.count, len(gone)) if before else 0,
+        mendings=_views(gone),
+        mendable=bool(found.mendable) or found.needs_rebuild,
+    )
+
+
+def _views(differences: Iterable[Difference]) -> list[DifferenceView]:
+    return [DifferenceView(table=each.table, where=each.where, what=each.what) for each in differences]
