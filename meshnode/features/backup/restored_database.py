@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshnode.engine.core.context import Context
+from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.members.membership import load_membership
@@ -26,4 +26,4 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
         if adopted_files.has_old_adoption(tx):
             # SQL writes that the backup caught unsigned get its date. With today's they would beat every later edit.
             meta.write(tx, adopted_files.CAPTURED_BEFORE, min(created_ms or now_ms, now_ms))
-    resume(Context(database, env, key, load_membership), incarnation)
+    resume(Context(database, env, key, load_membership, Hooks(keep_manifest=True)), incarnation)
