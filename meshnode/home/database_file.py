@@ -109,12 +109,18 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
 
 def adopted_paths(home: Home, *, primary: bool = False) -> list[Path]:
     """Return the resolved paths of a home's adopted files, or only that of the one that stands for its database."""
-    if not home.database_path.exists() or is_encrypted(home.database_path):
+    path = home.database_path
+    if not (path.exists() and path.stat().st_size) or is_encrypted(path):  # SQLite would delete an empty file's WAL
         return []
-    with closing(DatabaseFile(home.database_path).reader()) as reader, reader.snapshot() as tx:
-        listed = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_files'").fetchone()
-        files = adopted_files.read_all(tx) if listed else []
+    files = read_adopted_files(DatabaseFile(path))
     return [(home.path / file.path).resolve() for file in files if file.options.primary or not primary]
+
+
+def read_adopted_files(store: DatabaseFile, *, immutable: bool = False) -> list[adopted_files.AdoptedFile]:
+    """Return the adopted files that a store of any format lists."""
+    with closing(store.reader(immutable=immutable or store.stands_alone)) as reader, reader.snapshot() as tx:
+        listed = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_files'").fetchone()
+        return adopted_files.read_all(tx) if listed else []
 
 
 def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_only: bool = False) -> Any:

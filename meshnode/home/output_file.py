@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshnode.errors import UsageError, reason_of
+from meshnode.home.database_file import adopted_paths
 from meshnode.home.directory import Home
 from meshnode.util.file_guard import SUFFIXES, is_open_database
 from meshnode.util.private_files import sync_folder
@@ -97,6 +98,8 @@ def check_output_path(home: Home, path: Path) -> None:
     needed = [*state_files(home), *database_files(home.database_path.resolve()), home.lock_path, home.token_path]
     if os.path.realpath(path) in map(os.path.realpath, needed) or is_open_database(path):
         raise UsageError(f"{path} is one of the node's own files: choose another name")
+    if any(Path(os.path.realpath(path)) in database_files(adopted) for adopted in adopted_paths(home)):
+        raise UsageError(f"{path} is part of an adopted database: choose another name")
 
 
 def _exists(path: Path) -> UsageError:

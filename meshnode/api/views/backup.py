@@ -24,16 +24,19 @@ class BackupView(View, frozen=True, kw_only=True):
     encrypted: bool  # whether the whole file is encrypted with a passphrase
     keys_protected: bool  # whether the keys in it have a passphrase of their own
     recovery_key: bool  # whether it contains the mesh's recovery key
+    adopted: list[str]  # the adopted files that it contains
+    left_out: dict[str, str]  # why it lacks each of the others, by path
 
 
 class RestoreView(BackupView, frozen=True, kw_only=True):
     """A backup and where it was restored, or would be in a dry run."""
 
     home: str
-    database: str
+    database: str  # the first adopted file, or else the node's database
     dry_run: bool
     replaced: list[str]  # the existing files that require `force`
     kept: list[str]  # the folders that they were moved to
+    unchanged: list[str]  # existing adopted files that stay, and are reconciled when the node runs
 
 
 def no_progress(_step: str, _done: int, _total: int) -> None:

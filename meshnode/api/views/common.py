@@ -395,6 +395,8 @@ class MovedView(View, frozen=True, kw_only=True):
     home: str
     file: str
     bytes: int
+    adopted: list[str] = []  # the adopted files that moved with it, by their paths on this device
+    left_out: dict[str, str] = {}  # why each of the others did not, by path
 
 
 class DifferenceView(View, frozen=True, kw_only=True):

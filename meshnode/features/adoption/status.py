@@ -1,18 +1,21 @@
-"""Describe adopted files for `status`, `wait`, `check` and `doctor`. This module does not load the engine."""
+"""Describe adopted files for `status`, `wait`, `check` and `doctor`. Importing this does not load the engine."""
 
 from __future__ import annotations
 
+import sqlite3
 from pathlib import Path
 from typing import Final
 
 from meshnode.api.views.common import AdoptedFileView
-from meshnode.errors import MeshError
-from meshnode.features.adoption.file import app_file
+from meshnode.errors import BusyError, MeshError
+from meshnode.features.adoption.file import app_file, schema, setup
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
 
 MAX_COUNTED: Final = 10_000
+UNSIGNED: Final = "some SQL writes are not signed yet: run the node"
+_LOCKED: Final = "is locked by another program"
 _OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?1)"
 
 
@@ -26,10 +29,61 @@ def unfinished_work(tx: Tx, home: Path) -> dict[str, str]:
     reasons = {}
     for file in adopted_files.read_all(tx):
         view = _view(tx, home, file)
-        unsigned = "some SQL writes are not signed yet: run the node" if view.unsigned else ""
+        unsigned = UNSIGNED if view.unsigned else ""
         pending = "some changes are not in the file yet: run the node" if view.pending or file.state.planned else ""
-        reasons[view.database] = view.problem or pending or _uncaptured(Path(view.database), file) or unsigned
+        reasons[view.database] = view.problem or pending or _uncaptured(tx, Path(view.database), file) or unsigned
     return {path: reason for path, reason in reasons.items() if reason}
+
+
+def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
+    """Return the problems that a running node cannot resolve by itself, by path."""
+    reasons = {}
+    for file in adopted_files.read_all(tx):
+        from meshnode.features.adoption.working_copy import Step  # loads the engine
+
+        path, problem = home / file.path, file.state.problem
+        try:
+            with app_file.open_file(path) as db:
+                app_file.schema_version(db)
+        except BusyError:
+            pass
+        except MeshError as error:
+            problem = str(error)
+        if problem and not (Step(problem=problem).is_routine or problem.endswith(_LOCKED)):
+            reasons[str(path)] = problem
+    return reasons
+
+
+def is_captured(path: Path, file: AdoptedFile) -> bool:
+    """Return whether a file is readable and the store has captured exactly the writes that it has."""
+    try:
+        with app_file.open_file(path) as db, app_file.transaction(db):
+            return not position_problem(db, file)
+    except MeshError:
+        return False
+
+
+def position_problem(db: sqlite3.Connection, file: AdoptedFile) -> str:
+    """Return why the file's position or notes are not where the store left them, or an empty string."""
+    stamp = app_file.read_stamp(db)
+    if stamp is None or stamp.position != file.state.position or file.state.planned:
+        return "the file is new, restored or replaced, and is not compared with the mesh yet: run the node"
+    return "" if app_file.last_note(db) == file.state.note else UNSIGNED
+
+
+def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
+    """Return why a table of the file must be scanned before its base can be trusted, or an empty string."""
+    from meshnode.features.adoption.sync.bindings import read_bindings  # loads the engine
+
+    bindings = {binding.name: binding for binding in read_bindings(tx, file.no).values()}
+    catalog = app_file.read_catalog(db)
+    for table in schema.describe(db, file.options.tables, file.options.references)[0]:
+        binding = bindings.get(table.name)
+        if not setup.is_watched(catalog, table):
+            return f"table {table.name!r} has lost its capture triggers: run the node"
+        if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
+            return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
+    return ""
 
 
 def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
@@ -47,14 +101,9 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
     )
 
 
-def _uncaptured(path: Path, file: AdoptedFile) -> str:
+def _uncaptured(tx: Tx, path: Path, file: AdoptedFile) -> str:
     try:
         with app_file.open_file(path) as db, app_file.transaction(db):
-            stamp = app_file.read_stamp(db)
-            if stamp is None or stamp.position != file.state.position:
-                return "the file was restored or replaced, and is not compared with the mesh yet: run the node"
-            return (
-                "" if app_file.last_note(db) == file.state.note else "some SQL writes are not signed yet: run the node"
-            )
+            return position_problem(db, file) or schema_problem(tx, db, file)
     except MeshError as error:
         return str(error)

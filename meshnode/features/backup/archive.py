@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
@@ -25,8 +26,9 @@ ENCRYPTED_BACKUP: Final = b"meshnode secret 1\n"
 
 SITE_KEY, RECOVERY_KEY, CONFIG, PORT, DATABASE = "site.key", "recovery.key", "config.toml", "port", "database"
 
-SMALL_PART_BYTES: Final = 1024 * 1024  # the limit for the manifest and every part but the database
-_MAX_PARTS: Final = 16
+SMALL_PART_BYTES: Final = 1024 * 1024  # the limit for the manifest and every part but the databases
+_MAX_PARTS: Final = 1024
+_DATABASE_PART: Final = re.compile(f"{DATABASE}(-[0-9]{{1,9}})?")
 _LENGTH_BYTES: Final = 4
 
 
@@ -46,9 +48,15 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_ms: Annotated[int, msgspec.Meta(ge=0, le=2**47)] = 0  # 0 in exports
 
 
-def parts_of(files: Mapping[str, bytes], database_bytes: int) -> list[Part]:
-    """Return the manifest entries for small files followed by a database."""
-    return [*(Part(name, len(data)) for name, data in files.items()), Part(DATABASE, database_bytes)]
+def adopted_part(file_no: int) -> str:
+    """Return the name of the part that holds an adopted file."""
+    return f"{DATABASE}-{file_no}"
+
+
+def parts_of(files: Mapping[str, bytes], database_sizes: Mapping[str, int]) -> list[Part]:
+    """Return the manifest entries for small files followed by databases."""
+    sizes = {name: len(data) for name, data in files.items()} | dict(database_sizes)
+    return [Part(name, size) for name, size in sizes.items()]
 
 
 def encode_archive(
@@ -88,18 +96,25 @@ class ArchiveReader:
         else:
             raise CodecError("it is another kind of file, or comes from a newer meshnode")
         self.manifest = self._read_manifest()
-        self.files: dict[str, bytes] = {}  # the small parts, once `database` is exhausted
+        self.files: dict[str, bytes] = {}  # the small parts, once `databases` is exhausted
 
     @property
     def database_bytes(self) -> int:
-        """The size of the database according to the manifest."""
-        return next(part.bytes for part in self.manifest.parts if part.name == DATABASE)
+        """The total size of the databases according to the manifest."""
+        return sum(part.bytes for part in self.manifest.parts if _DATABASE_PART.fullmatch(part.name))
 
-    def database(self) -> Iterator[bytes]:
-        """Yield the database and fill `files`. Nothing is verified until the iterator ends."""
+    def databases(self, progress: Callable[[int], object] = lambda _done: None) -> Iterator[tuple[str, bytes]]:
+        """Yield the databases in chunks, each with its part's name, and fill `files`.
+
+        Nothing is verified until the iterator ends.
+        """
+        done = 0
         for part in self.manifest.parts:
-            if part.name == DATABASE:
-                yield from self._stream(part.bytes)
+            if _DATABASE_PART.fullmatch(part.name):
+                for chunk in self._stream(part.bytes):
+                    yield part.name, chunk
+                    done += len(chunk)
+                    progress(done)
             else:
                 self.files[part.name] = self._read(part.bytes)
         if self._buffer or any(self._chunks):

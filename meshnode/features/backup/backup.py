@@ -7,17 +7,15 @@ import shutil
 import tempfile
 from collections import deque
 from contextlib import closing, suppress
-from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 
 from meshnode.api.views.backup import BackupView, Progress, no_progress, reporting
 from meshnode.errors import BackupError, CodecError, DamagedError, IdentityError, UsageError, reason_of
 from meshnode.features.backup import archive
-from meshnode.features.integrity.check_file import check_file
-from meshnode.features.integrity.findings import Findings
+from meshnode.features.backup.snapshots import check_snapshot, take_snapshots
 from meshnode.home.config_file import load_config
-from meshnode.home.database_file import DatabaseFile, create_private, database_of
+from meshnode.home.database_file import adopted_paths, database_of
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected
@@ -27,7 +25,6 @@ from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.sqlite import meta
 from meshnode.util.paths import path_of
 from meshnode.util.private_files import open_file
 
@@ -40,10 +37,11 @@ def backup(
     force: bool = False,
     progress: Progress | None = None,
 ) -> BackupView:
-    """Write the device's keys, settings and a snapshot of its database to `file`, whether or not its node is running.
+    """Write the device's keys, settings and snapshots of its databases to `file`, whether or not its node is running.
 
     `passphrase` encrypts the file, and `force` replaces an existing one. Raises UsageError if the file cannot be
     written, DamagedError if the database is damaged, and BackupError if the file does not read back correctly.
+    An adopted file that is missing or damaged is listed in the result's `left_out` instead.
     """
     if not isinstance(home, Home):
         home = Home(default_home() if home is None else path_of(home, "home"))
@@ -51,57 +49,35 @@ def backup(
     if mark := read_move_marker(home):
         raise IdentityError(moved_text(mark))
     path, secret = path_of(file, "file").absolute(), None if passphrase is None else normalize_passphrase(passphrase)
-    check_output_path(home, path)
     try:
         with closing(OutputFile(path, force=force)) as output, scratch_folder(_snapshot_folder(home)) as scratch:
-            return _back_up(home, output, scratch / "snapshot.db", secret, progress or no_progress)
+            check_output_path(home, path)
+            return _back_up(home, output, scratch, secret, progress or no_progress)
+    except DamagedError as error:
+        raise DamagedError(
+            f"{home.database_path} is damaged and was not backed up: run `meshnode check --repair`"
+        ) from error
     except OSError as error:
         raise UsageError(f"cannot back up {home.path}: {reason_of(error)}") from error
 
 
-def take_snapshot(source: DatabaseFile, path: Path, progress: Progress = no_progress) -> DatabaseFile:
-    """Copy one committed state of a database to a new private file, without blocking its writers."""
-    create_private(path)
-    with closing(source.reader(immutable=source.stands_alone)) as reader:
-        reader.copy_into(path, lambda done, total: progress("copying", done, total))
-    return replace(source, path=path)
-
-
-def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> tuple[bytes, int]:
-    """Return the site and event count of a database that is not open. Raises DamagedError if it is damaged."""
-    size = snapshot.path.stat().st_size
-    progress("checking", 0, size)
-    with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
-        findings = Findings()
-        tx.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
-        check_file(tx, snapshot.sqlite, findings)
-        if findings.needs_rebuild:
-            raise DamagedError(f"the database {snapshot.path} is damaged")
-        found = meta.read_bytes(tx, meta.SITE), int(tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
-    progress("checking", size, size)
-    return found
-
-
-def _back_up(home: Home, output: OutputFile, copy: Path, secret: bytes | None, progress: Progress) -> BackupView:
+def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None, progress: Progress) -> BackupView:
     protected, files, created_ms = is_protected(home.site_key_path), _small_files(home), wall_ms()
     # Protected keys are copied unopened, so that a scheduled backup needs no passphrase.
     key = None if protected and not home.renewed_key_path.exists() else home.site_key()
     source = database_of(home, key)
-    try:
-        site, events = check_snapshot(take_snapshot(source, copy, progress), progress)
-    except DamagedError as error:
-        raise DamagedError(f"{source.path} is damaged and was not backed up: run `meshnode check --repair`") from error
+    snapshots = take_snapshots(home.path, source, folder, progress)
+    site, events = check_snapshot(snapshots.store, progress)
     if key is not None and key.site != site:
         raise IdentityError(f"{home.site_key_path} is not the key of {source.path}: run `meshnode doctor`")
-    size = copy.stat().st_size
+    sizes = snapshots.sizes
     manifest = archive.Manifest(
-        site=site_text(site), protected=protected, parts=archive.parts_of(files, size), created_ms=created_ms
+        site=site_text(site), protected=protected, parts=archive.parts_of(files, sizes), created_ms=created_ms
     )
     kind = archive.BACKUP if secret is None else archive.ENCRYPTED_BACKUP
-    with copy.open("rb") as stream:
-        content = chain(files.values(), reporting(archive.chunks_of(stream), progress, "writing", size))
-        for chunk in archive.encode_archive(kind, manifest, content, secret):
-            output.write(chunk)
+    content = chain(files.values(), reporting(snapshots.chunks(), progress, "writing", sum(sizes.values())))
+    for chunk in archive.encode_archive(kind, manifest, content, secret):
+        output.write(chunk)
     try:
         output.commit(lambda draft: _read_back(draft, secret, progress))
     except CodecError as error:
@@ -117,6 +93,8 @@ def _back_up(home: Home, output: OutputFile, copy: Path, secret: bytes | None, p
         encrypted=secret is not None,
         keys_protected=protected,
         recovery_key=archive.RECOVERY_KEY in files,
+        adopted=snapshots.included,
+        left_out=snapshots.left_out,
     )
 
 
@@ -133,10 +111,10 @@ def _small_files(home: Home) -> dict[str, bytes]:
 
 
 def _snapshot_folder(home: Home) -> Path:
-    """Choose where the snapshot goes: never on the backup's medium, which must not see unencrypted data."""
+    """Choose where the snapshots go: never on the backup's medium, which must not see unencrypted data."""
     needed = 0
-    for path in database_files(home.database_path):
-        with suppress(FileNotFoundError):
+    for path in chain.from_iterable(map(database_files, [home.database_path, *adopted_paths(home)])):
+        with suppress(OSError):
             needed += path.stat().st_size
     usable = os.access(home.path, os.W_OK) and shutil.disk_usage(home.path).free > needed
     return home.path if usable else Path(tempfile.gettempdir())
@@ -147,4 +125,5 @@ def _read_back(path: Path, secret: bytes | None, progress: Progress) -> None:
         if hasattr(os, "posix_fadvise"):  # read the medium, not the page cache
             os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         reader = archive.ArchiveReader(stream, lambda unseal: unseal(secret or b"") or b"")
-        deque(reporting(reader.database(), progress, "verifying", reader.database_bytes), maxlen=0)
+        total = reader.database_bytes
+        deque(reader.databases(lambda done: progress("verifying", done, total)), maxlen=0)

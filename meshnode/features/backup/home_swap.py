@@ -10,67 +10,79 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from meshnode.errors import BusyError, ConfigError, UsageError
+from meshnode.errors import BusyError, ConfigError, MeshError, UsageError
 from meshnode.features.integrity.database_rebuild import pending_replacements
 from meshnode.home.config_file import change_settings
+from meshnode.home.database_file import DatabaseFile, adopted_paths
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.lock import busy_text, try_lock
 from meshnode.home.output_file import database_files, state_files
 from meshnode.home.temp_folders import scratch_folder
+from meshnode.store.tables import adopted_files
 from meshnode.util.file_locks import is_locked
 from meshnode.util.private_files import sync_folder
 
 
-def files_in_the_way(home: Home, database: Path) -> list[Path]:
-    """Return the existing files that a restore with its database at this path would replace."""
+def files_in_the_way(home: Home, databases: Iterable[Path]) -> list[Path]:
+    """Return the existing files that a restore with its databases at these paths would replace."""
     folder = home.path.resolve()
     paths = [folder / path.name for path in state_files(home)]
-    for each in ((folder / DATABASE).resolve(), database.resolve()):
+    for each in map(Path.resolve, (folder / DATABASE, *databases)):
         paths += [*database_files(each), *pending_replacements(each)]
     return [path for path in dict.fromkeys(paths) if os.path.lexists(path)]
 
 
-def require_empty(home: Home, database: Path) -> None:
+def require_empty(home: Home, databases: Iterable[Path] = ()) -> None:
     """Raise UsageError if a restore would replace anything."""
-    if found := files_in_the_way(home, database):
+    if found := files_in_the_way(home, databases):
         flag = "--home" if found[0].parent == home.path.resolve() else "--database"
         raise UsageError(
             f"{found[0]} already exists: choose another {flag}, or pass --force to move the old files aside"
         )
 
 
-def swap_in(staged: Home, home: Home, database: Path, *, force: bool) -> list[Path]:
-    """Install the staged files and return the folders that now hold the old ones. An error undoes every move."""
+def swap_in(staged: Home, home: Home, databases: Mapping[Path, Path], *, force: bool) -> list[Path]:
+    """Install the staged files and return the folders that now hold the old ones. An error undoes every move.
+
+    `databases` maps each staged database to its target.
+    """
     if not force:
-        require_empty(home, database)
+        require_empty(home, databases.values())
     home.prepare()
     lock = try_lock(home.lock_path, "restore")
     if lock is None:
         raise BusyError(busy_text(home.lock_path))
-    with lock, scratch_folder(database.parent) as nearby:
-        arriving = Path(shutil.move(staged.path / DATABASE, nearby))  # a copy if it crosses file systems
-        with arriving.open("r+b") as file:
-            os.fsync(file.fileno())
+    with lock, ExitStack() as folders:
+        arriving = [(_move_near(source, target, folders), target) for source, target in databases.items()]
         if not force:  # again, now under the lock
-            require_empty(home, database)
-        old = files_in_the_way(home, database)
+            require_empty(home, databases.values())
+        old = files_in_the_way(home, databases.values())
         if busy := next(filter(is_locked, old), None):
             raise BusyError(f"a program has {busy} open: close it first")
         new = [(path, home.path / path.name) for path in reversed(state_files(staged)) if path.exists()]
         with ExitStack() as undo:
             kept = _move_aside(old, home.path.resolve() / home.incarnation_path.name, undo)
             # The incarnation marks the home as in use, so that `up` cannot create a new mesh in it.
-            for source, target in (new[0], (arriving, database), *new[1:]):
+            for source, target in (new[0], *arriving, *new[1:]):
                 _rename(source, target, undo)
             undo.pop_all()
         home.config = staged.config
-        _relink_kept_home(home, database, kept)
+        _relink_kept_home(home, {path: kept[path.parent] / path.name for path in old}, kept)
     return list(kept.values())
+
+
+def _move_near(source: Path, target: Path, folders: ExitStack) -> Path:
+    """Move a file to the target's file system, from where a rename installs it."""
+    target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    moved = Path(shutil.move(source, folders.enter_context(scratch_folder(target.parent))))
+    with moved.open("r+b") as file:
+        os.fsync(file.fileno())
+    return moved
 
 
 def _move_aside(paths: Sequence[Path], incarnation: Path, undo: ExitStack) -> dict[Path, Path]:
@@ -96,8 +108,8 @@ def _rename(source: Path, target: Path, undo: ExitStack) -> None:
     sync_folder(source.parent)
 
 
-def _relink_kept_home(home: Home, database: Path, kept: dict[Path, Path]) -> None:
-    """Point the old settings at the old database, so that the kept folder can be read as a home."""
+def _relink_kept_home(home: Home, moved: Mapping[Path, Path], kept: Mapping[Path, Path]) -> None:
+    """Point the old home at its old databases, so that the kept folder can be read as a home."""
     folder = kept.get(home.path.resolve())
     if folder is None:
         return
@@ -105,5 +117,11 @@ def _relink_kept_home(home: Home, database: Path, kept: dict[Path, Path]) -> Non
         old = Home(folder)
         if old.config.database and not old.config_path.is_symlink():
             used = Home(home.path, old.config).database_path.resolve()
-            now = kept.get(used.parent, folder) / used.name if used == database else used
-            change_settings(old.config_path, {"database": str(now)})
+            change_settings(old.config_path, {"database": str(moved.get(used, used))})
+    with suppress(MeshError):  # and so is a damaged store
+        old = Home(folder)
+        if old.database_path in moved.values() and adopted_paths(old):
+            with closing(DatabaseFile(old.database_path).writer()) as store, store.transaction() as tx:
+                for file in adopted_files.read_all(tx):
+                    used = (home.path / file.path).resolve()
+                    adopted_files.set_path(tx, file.no, str(moved.get(used, used)))

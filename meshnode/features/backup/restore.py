@@ -21,15 +21,15 @@ from meshnode.errors import (
     reason_of,
 )
 from meshnode.features.backup.archive import BACKUP, EXPORT, RECOVERY_KEY, ArchiveReader
-from meshnode.features.backup.backup import check_snapshot
 from meshnode.features.backup.home_swap import files_in_the_way, require_empty, swap_in
+from meshnode.features.backup.placement import Placement, place
 from meshnode.features.backup.restored_database import resume_from_backup
-from meshnode.features.backup.unpack import unpack
+from meshnode.features.backup.snapshots import check_adopted_copies, check_snapshot
+from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_path
 from meshnode.home.config import Config
-from meshnode.home.database_file import database_of, open_input
-from meshnode.home.default_path import DATABASE, default_home
+from meshnode.home.database_file import database_of, open_input, read_adopted_files
+from meshnode.home.default_path import default_home
 from meshnode.home.directory import INCARNATION_BYTES, Home
-from meshnode.home.output_file import state_files
 from meshnode.home.passphrase import Passphrase, Unseal
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
@@ -49,9 +49,10 @@ def restore(
 ) -> RestoreView:
     """Restore the device in a backup to `home`. Once its node runs, peers supply what was written later.
 
-    `passphrase` opens the file and protected keys; if theirs differs, pass `Home(folder, passphrase=…)` too. An
-    application's database returns to its old path unless `database` names another. `force` moves existing files aside.
-    `dry_run` verifies the backup and changes nothing.
+    `passphrase` opens the file and protected keys; if theirs differs, pass `Home(folder, passphrase=…)` too. Adopted
+    files return to their old paths, unless `database` names another for the first. One that still exists stays, and is
+    reconciled when the node runs. `force` moves it and an existing node aside instead. `dry_run` verifies the backup
+    and changes nothing.
 
     Raises BackupError for a damaged or wrong file, IdentityError for a wrong passphrase, UsageError if files are in the
     way, and BusyError if they are in use. Nothing is changed then.
@@ -63,22 +64,27 @@ def restore(
     try:
         with open_input(path) as stream, scratch_folder(_staging_folder(home.path, dry_run=dry_run)) as scratch:
             if not (force or dry_run):
-                require_empty(home, home.path / DATABASE)  # before the long work
+                require_empty(home)  # before the long work
             archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
             keys = secret if archive.kind == EXPORT else home.passphrase
             staged = Home(scratch, passphrase=keys, encrypt=home.encrypt)
             key, setting = unpack(staged, archive, path, progress)
-            events = _check_and_resume(staged, key, archive.manifest.created_ms, progress)
-            target = _place_database(staged, home, str(database_path(database) or setting))
-            replaced = files_in_the_way(home, target)
-            kept = [] if dry_run else swap_in(staged, home, target, force=force)
+            events = _check(staged, key, progress)
+            chosen = str(database_path(database) or "")
+            # A dry run shows what the command must do to succeed.
+            replacing = force or (dry_run and bool(files_in_the_way(home, ())))
+            placement = place(staged, database_of(staged, key), home, setting, chosen, force=replacing)
+            _resume(staged, key, archive.manifest.created_ms)
+            replaced = files_in_the_way(home, placement.moves.values())
+            kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
             return RestoreView(
-                **asdict(_describe(path, stream.tell(), archive, key, staged.config.name, events)),
+                **asdict(_describe(path, stream.tell(), archive, key, staged.config.name, events, placement)),
                 home=str(home.path),
-                database=str(target),
+                database=str(placement.database),
                 dry_run=dry_run,
                 replaced=list(map(str, replaced)),
                 kept=list(map(str, kept)),
+                unchanged=placement.unchanged,
             )
     except (CodecError, DamagedError) as error:
         reason = error if isinstance(error, CodecError) else "the database in it is damaged"
@@ -87,7 +93,9 @@ def restore(
         raise UsageError(f"cannot restore {path} to {home.path}: {reason_of(error)}") from error
 
 
-def _describe(path: Path, size: int, archive: ArchiveReader, key: SiteKey, name: str, events: int) -> BackupView:
+def _describe(
+    path: Path, size: int, archive: ArchiveReader, key: SiteKey, name: str, events: int, placement: Placement
+) -> BackupView:
     return BackupView(
         file=str(path),
         bytes=size,
@@ -99,6 +107,8 @@ def _describe(path: Path, size: int, archive: ArchiveReader, key: SiteKey, name:
         encrypted=archive.kind != BACKUP,
         keys_protected=archive.manifest.protected,
         recovery_key=RECOVERY_KEY in archive.files,
+        adopted=placement.included,
+        left_out=dict.fromkeys(placement.left_out, NOT_IN_ARCHIVE),
     )
 
 
@@ -117,25 +127,18 @@ def _staging_folder(home: Path, *, dry_run: bool) -> Path:
     return Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder
 
 
-def _check_and_resume(staged: Home, key: SiteKey, created_ms: int, progress: Progress) -> int:
-    """Check the unpacked database, prepare it to continue as the device, and return its event count."""
-    file, incarnation = database_of(staged, key), secrets.token_bytes(INCARNATION_BYTES)
+def _check(staged: Home, key: SiteKey, progress: Progress) -> int:
+    """Check the unpacked databases, and return the store's event count."""
+    file = database_of(staged, key)
     _, events = check_snapshot(file, progress)
+    check_adopted_copies(filter(Path.exists, (unpacked_path(staged, each) for each in read_adopted_files(file))))
+    return events
+
+
+def _resume(staged: Home, key: SiteKey, created_ms: int) -> None:
+    """Prepare the store to continue as the device."""
+    file, incarnation = database_of(staged, key), secrets.token_bytes(INCARNATION_BYTES)
     with closing(file.writer()) as database:
         resume_from_backup(database, environment(file), key, incarnation, created_ms)
         database.empty_wal()  # only the main file is moved
     staged.write_incarnation(incarnation)
-    return events
-
-
-def _place_database(staged: Home, home: Home, setting: str) -> Path:
-    """Record the database's location in the staged settings and return it."""
-    target = Path(os.path.realpath(Home(home.path, Config(database=setting)).database_path))
-    folder = home.path.resolve()
-    if target.is_dir() or target in (folder, *(folder / each.name for each in (*state_files(home), home.lock_path))):
-        raise UsageError(f"the database cannot be restored as {target}: name another file with --database")
-    if not (target.parent.is_dir() or folder.is_relative_to(target.parent)):
-        raise UsageError(f"the folder for the database {target} is missing: create it, or pass --database FILE")
-    if setting and target != folder / DATABASE:
-        staged.change_setting("database", setting)
-    return target

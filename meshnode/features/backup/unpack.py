@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
+from itertools import groupby
 from pathlib import Path
+from typing import Final
 
-from meshnode.api.views.backup import Progress, no_progress, reporting
+from meshnode.api.views.backup import Progress, no_progress
 from meshnode.codec import pkcs8
 from meshnode.codec.cose_key import private_from_cose
 from meshnode.errors import CodecError, StoreError, UsageError
-from meshnode.features.backup.archive import CONFIG, EXPORT, PORT, RECOVERY_KEY, SITE_KEY, ArchiveReader
+from meshnode.features.backup.archive import (
+    CONFIG,
+    DATABASE,
+    EXPORT,
+    PORT,
+    RECOVERY_KEY,
+    SITE_KEY,
+    ArchiveReader,
+    adopted_part,
+)
 from meshnode.home.config_file import load_config
-from meshnode.home.database_file import create_private, database_of, encrypted_file, is_encrypted
+from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
 from meshnode.home.directory import IMPORT, Home, choose_port
 from meshnode.home.key_file import write_key
 from meshnode.home.move_marker import COPY
@@ -22,28 +34,39 @@ from meshnode.home.output_file import database_files
 from meshnode.model.site import SiteKey, site_text
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import encrypt_into
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import migrate
-from meshnode.util.private_files import write_private
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.util.private_files import sync_folder, write_private
+
+NOT_IN_ARCHIVE: Final = "it could not be copied when this file was written"
+_ADOPTED: Final = "adopted"  # the folder in the home
 
 
-def unpack(home: Home, archive: ArchiveReader, file: Path, progress: Progress = no_progress) -> tuple[SiteKey, str]:
+def unpack(
+    home: Home, archive: ArchiveReader, file: Path, progress: Progress = no_progress, *, in_place: bool = False
+) -> tuple[SiteKey, str]:
     """Fill a locked home that has no node yet. Return the site key and the archive's `database` setting.
 
-    The database goes into the home whatever that setting says. After an error the home has no node, keys or rows.
+    The database goes into the home whatever that setting says, and so do the adopted files. `in_place` makes the node
+    use them there. After an error the home has no node, keys or rows.
     """
+    if (home.path / _ADOPTED).exists() and not home.unfinished_path.exists():
+        raise UsageError(f"{home.path / _ADOPTED} already exists: move it away, or choose another --home")
     home.begin(IMPORT)
     if home.database_path.parent != home.path and home.database_path.exists():
         raise UsageError(f"{home.database_path} already exists: remove `database` from the new home's config.toml")
     try:
         _remove_partial(home)  # from an interrupted attempt
-        _write_database(home.database_path, reporting(archive.database(), progress, "reading", archive.database_bytes))
+        _write_databases(home, archive, progress)
         if pkcs8.is_sealed(archive.files[SITE_KEY]):  # ask now, so that the prompt and errors name the archive
             home.passphrase.open(file / SITE_KEY, partial(pkcs8.open_seed, archive.files[SITE_KEY]), None)
         _write_keys(home, archive)
         key = home.site_key()
         if site_text(key.site) != archive.manifest.site:
             raise CodecError("its key belongs to another device")
-        _prepare_database(home, key)
+        _prepare_database(home, key, in_place=in_place)
         database = _write_settings(home, archive)
         home.finish()
     except BaseException:
@@ -51,6 +74,32 @@ def unpack(home: Home, archive: ArchiveReader, file: Path, progress: Progress = 
             _remove_partial(home)
         raise
     return key, database
+
+
+def unpacked_path(home: Home, file: AdoptedFile) -> Path:
+    """Return where `unpack` puts an adopted file, if the archive has it."""
+    return home.path / _ADOPTED / str(file.no) / Path(file.path).name
+
+
+def _write_databases(home: Home, archive: ArchiveReader, progress: Progress) -> None:
+    total = archive.database_bytes
+    chunks = archive.databases(lambda done: progress("reading", done, total))
+    for name, part in groupby(chunks, key=lambda chunk: chunk[0]):
+        path = home.database_path if name == DATABASE else home.path / f"{COPY}{name}"
+        _write_database(path, (data for _, data in part))
+
+
+def _name_adopted_files(home: Home, tx: Tx, *, in_place: bool) -> None:
+    for file in adopted_files.read_all(tx):
+        part, path = home.path / f"{COPY}{adopted_part(file.no)}", unpacked_path(home, file)
+        if part.exists():
+            for folder in (path.parent.parent, path.parent):
+                folder.mkdir(mode=0o700, exist_ok=True)
+            part.replace(path)
+            for folder in (path.parent, path.parent.parent):
+                sync_folder(folder)
+            if in_place:
+                adopted_files.set_path(tx, file.no, path.relative_to(home.path).as_posix())
 
 
 def _write_database(path: Path, chunks: Iterator[bytes]) -> None:
@@ -75,15 +124,27 @@ def _write_keys(home: Home, archive: ArchiveReader) -> None:
             write_private(path, archive.files[name])
 
 
-def _prepare_database(home: Home, key: SiteKey) -> None:
+def _prepare_database(home: Home, key: SiteKey, *, in_place: bool) -> None:
     if home.encrypt and not is_encrypted(home.database_path):
+        _check_nothing_adopted(DatabaseFile(home.database_path))
         _encrypt(home, key)
     with closing(database_of(home, key).writer()) as database, database.transaction() as tx:
         migrate(tx)
         if meta.read_bytes(tx, meta.SITE) != key.site:
             raise StoreError("the database and the key in the file belong to different devices")
         incarnation = meta.read_bytes(tx, meta.INCARNATION)
+        _name_adopted_files(home, tx, in_place=in_place)
     home.write_incarnation(incarnation)
+
+
+def _check_nothing_adopted(store: DatabaseFile) -> None:
+    with closing(store.writer()) as database, database.transaction() as tx:
+        migrate(tx)
+        if adopted_files.read_all(tx) or adopted_files.has_old_adoption(tx):
+            raise UsageError(
+                "a device with an adopted database cannot be encrypted, because the application lacks the key: "
+                "omit --encrypt, or run `meshnode release` before exporting"
+            )
 
 
 def _encrypt(home: Home, key: SiteKey) -> None:
@@ -115,3 +176,4 @@ def _remove_partial(home: Home) -> None:
     keys = (home.site_key_path, home.recovery_key_path)
     for path in (*keys, *database_files(home.database_path), *home.path.glob(f"{COPY}*")):
         path.unlink(missing_ok=True)
+    shutil.rmtree(home.path / _ADOPTED, ignore_errors=True)

@@ -25,6 +25,7 @@ from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
+from meshnode.store.tables import adopted_files
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.invite_join import ProgressCallback
@@ -86,6 +87,8 @@ def _read(home: Home, name: str) -> bytes:
 
 
 def _change_over(home: Home, invite: Invite, joined: Joined, address: str) -> None:
+    from meshnode.features.adoption.sync import bindings  # not needed by `finish_renewal`, which every start runs
+
     file = database_of(home)
     with closing(file.writer()) as database:
         context = Engine.open(database, environment(file), None).context
@@ -93,3 +96,6 @@ def _change_over(home: Home, invite: Invite, joined: Joined, address: str) -> No
         switch_site(context, key, invite.site, joined.records, secrets.token_bytes(INCARNATION_BYTES))
         with database.transaction() as tx:
             peers.save_address(tx, invite.site, address, wall_ms())
+            for adopted in adopted_files.read_all(tx):  # a scan moves its new ids into the new site's blocks
+                if not any(each.scan for each in bindings.read_bindings(tx, adopted.no).values()):
+                    bindings.set_scan(tx, adopted.no, bindings.Scan.COMPARE)

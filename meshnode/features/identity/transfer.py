@@ -1,6 +1,7 @@
-"""Move a device to a new home through one encrypted file that holds its keys, settings and database.
+"""Move a device to a new home through one encrypted file that holds its keys, settings and databases.
 
-The database is included because no other device may have its rows. Both homes must be locked, with no node running.
+The databases are included because no other device may have their rows. Both homes must be locked, with no node
+running.
 """
 
 from __future__ import annotations
@@ -17,14 +18,16 @@ from meshnode.codec.cose_key import private_to_cose
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CodecError, IdentityError, UsageError, reason_of, unreadable_file
 from meshnode.features.backup import archive
-from meshnode.features.backup.backup import take_snapshot
-from meshnode.features.backup.unpack import unpack
+from meshnode.features.backup.snapshots import take_snapshots
+from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack
 from meshnode.features.identity.renewal import finish_renewal
-from meshnode.home.database_file import database_of
+from meshnode.home.database_file import database_of, read_adopted_files
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected
-from meshnode.home.move_marker import COPY, MoveMarker, check_not_moved, clear_move_marker, mark_moved
+from meshnode.home.move_marker import MoveMarker, check_not_moved, clear_move_marker, mark_moved
+from meshnode.home.output_file import check_output_path
 from meshnode.home.passphrase import normalize_passphrase
+from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.util.private_files import open_file, sync_folder
 
@@ -43,31 +46,31 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
     key, protected = home.site_key(), is_protected(home.site_key_path)
     secret = home.passphrase.said() if protected else normalize_passphrase(passphrase or "")
     assert secret is not None
-    copy = home.path / f"{COPY}{os.getpid()}"
+    check_output_path(home, file)
+    _check_not_copy(home, key)
     temporary = file.with_name(f".{file.name}.{os.getpid()}")
     try:
-        _copy_database(home, key, copy)
         files = {archive.SITE_KEY: private_to_cose(key.seed)}
         if home.recovery_key_path.exists():
             files[archive.RECOVERY_KEY] = private_to_cose(home.recovery_key().seed)
         if home.config_path.exists():
             files[archive.CONFIG] = home.config_path.read_bytes()
-        parts = archive.parts_of(files, copy.stat().st_size)
-        manifest = archive.Manifest(site=site_text(key.site), protected=protected, parts=parts)
-        with copy.open("rb") as stream:
-            content = chain(files.values(), archive.chunks_of(stream))
+        with scratch_folder(home.path) as folder:
+            snapshots = take_snapshots(home.path, database_of(home, key), folder)
+            parts = archive.parts_of(files, snapshots.sizes)
+            manifest = archive.Manifest(site=site_text(key.site), protected=protected, parts=parts)
+            content = chain(files.values(), snapshots.chunks())
             _write(temporary, archive.encode_archive(archive.EXPORT, manifest, content, secret))
         _rename(home, temporary, file)
     except OSError as error:
         raise UsageError(f"cannot write {file}, so the device was not moved: {reason_of(error)}") from error
     finally:
         temporary.unlink(missing_ok=True)
-        copy.unlink(missing_ok=True)
-    return _view(home, key, file)
+    return _view(home, key, file, snapshots.included, snapshots.left_out)
 
 
 def import_device(home: Home, file: Path) -> MovedView:
-    """Import a file from `export_device` into a home that has no node yet.
+    """Import a file from `export_device` into a home that has no node yet. Adopted files go into the home too.
 
     Raises IdentityError for a wrong passphrase or a damaged file, and leaves the home without a node.
     """
@@ -77,15 +80,20 @@ def import_device(home: Home, file: Path) -> MovedView:
             reader = archive.ArchiveReader(stream, lambda unseal: home.passphrase.open(file, unseal, None))
             if reader.kind != archive.EXPORT:
                 raise IdentityError(f"{file} is a backup: use `meshnode restore`")
-            key, _ = unpack(home, reader, file)
+            key, _ = unpack(home, reader, file, in_place=True)
     except OSError as error:
         raise unreadable_file(file, error) from error
     except CodecError as error:
         raise IdentityError(f"{file} is damaged or was not written by `meshnode identity export`: {error}") from error
-    return _view(home, key, file)
+    parts = {part.name for part in reader.manifest.parts}
+    paths = {
+        archive.adopted_part(no): str(home.path / path) for no, path, *_ in read_adopted_files(database_of(home, key))
+    }
+    included = [path for part, path in paths.items() if part in parts]
+    return _view(home, key, file, included, {path: NOT_IN_ARCHIVE for part, path in paths.items() if part not in parts})
 
 
-def _view(home: Home, key: SiteKey, file: Path) -> MovedView:
+def _view(home: Home, key: SiteKey, file: Path, adopted: list[str], left_out: dict[str, str]) -> MovedView:
     return MovedView(
         site=site_text(key.site),
         short=short_text(key.site),
@@ -93,6 +101,8 @@ def _view(home: Home, key: SiteKey, file: Path) -> MovedView:
         home=str(home.path),
         file=str(file),
         bytes=file.stat().st_size,
+        adopted=adopted,
+        left_out=left_out,
     )
 
 
@@ -112,12 +122,10 @@ def _rename(home: Home, temporary: Path, file: Path) -> None:
         sync_folder(file.parent)
 
 
-def _copy_database(home: Home, key: SiteKey, copy: Path) -> None:
-    file = database_of(home, key)
-    with closing(file.reader()) as reader, reader.snapshot() as tx:
+def _check_not_copy(home: Home, key: SiteKey) -> None:
+    with closing(database_of(home, key).reader()) as reader, reader.snapshot() as tx:
         if not may_publish(tx, home.incarnation()):
             raise IdentityError(f"cannot export a node that may be a copy of the device: {IDENTITY_CHOICE_HINT}")
-    take_snapshot(file, copy)
 
 
 def _write(temporary: Path, chunks: Iterator[bytes]) -> None:

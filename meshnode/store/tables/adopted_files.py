@@ -112,6 +112,15 @@ def has_old_adoption(tx: Queryable) -> bool:
     return exists is not None and tx.execute("SELECT 1 FROM meshnode_adopted").fetchone() is not None
 
 
+def has_old_unsigned(tx: Queryable, table_no: int) -> bool:
+    """Return whether such a store has yet to sign or scan some rows of a table."""
+    sql = (
+        "SELECT 1 FROM meshnode_captured WHERE table_no = ?1"
+        " UNION ALL SELECT 1 FROM meshnode_adopted WHERE table_no = ?1 AND looked NOT NULL LIMIT 1"
+    )
+    return tx.execute(sql, (table_no,)).fetchone() is not None
+
+
 def primary(tx: Queryable) -> AdoptedFile | None:
     """Return the file that stands for the node's database, or None."""
     return next((file for file in read_all(tx) if file.options.primary), None)
@@ -131,6 +140,21 @@ def save(tx: Tx, path: str, options: FileOptions, state: FileState) -> AdoptedFi
 def save_state(tx: Tx, file_no: int, state: FileState) -> None:
     """Replace a file's state."""
     tx.execute("UPDATE meshnode_files SET state = ? WHERE no = ?", (msgspec.msgpack.encode(state), file_no))
+
+
+def set_path(tx: Tx, file_no: int, path: str) -> None:
+    """Record that a file has moved. A released file that was at the new path is forgotten."""
+    tx.manifest_touched = True
+    tx.execute("UPDATE OR REPLACE meshnode_files SET path = ? WHERE no = ?", (path, file_no))
+
+
+def request_reconciliation(tx: Tx, file_no: int, *, awaits_peer: bool = False) -> None:
+    """Make the file's position unexpected, so that its rows are matched with the store's again."""
+    (state,) = (file.state for file in read_all(tx) if file.no == file_no)
+    state.position = msgspec.structs.replace(state.position, random=b"")
+    state.planned = state.planned and msgspec.structs.replace(state.planned, random=b"")
+    state.awaits_peer |= awaits_peer
+    save_state(tx, file_no, state)
 
 
 def request_erasure(tx: Tx, table_no: int) -> None:

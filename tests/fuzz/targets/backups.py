@@ -27,7 +27,7 @@ FILE, HOME = Path(SCRATCH.name) / "input", Home(Path(SCRATCH.name) / "home")
 def parse(data):
     try:
         reader = archive.ArchiveReader(io.BytesIO(data), lambda unseal: unseal(b"secret") or b"")
-        database = b"".join(reader.database())
+        database = b"".join(chunk for _, chunk in reader.databases())
     except CodecError:
         return None
     assert len(database) == reader.database_bytes
@@ -41,7 +41,9 @@ MANIFEST, FILES, DATABASE = parse(FILE.read_bytes())
 
 
 def encode(files, database):
-    manifest = archive.Manifest(site=MANIFEST.site, protected=False, parts=archive.parts_of(files, len(database)))
+    manifest = archive.Manifest(
+        site=MANIFEST.site, protected=False, parts=archive.parts_of(files, {archive.DATABASE: len(database)})
+    )
     return b"".join(archive.encode_archive(archive.BACKUP, manifest, [*files.values(), database], None))
 
 

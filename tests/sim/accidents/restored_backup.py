@@ -13,8 +13,8 @@ from unittest.mock import patch
 from support.mesh_context import START_MS
 
 from meshnode.engine.core.environment import Environment
-from meshnode.features.backup.backup import check_snapshot, take_snapshot
 from meshnode.features.backup.restored_database import resume_from_backup
+from meshnode.features.backup.snapshots import check_snapshot, take_snapshot
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.hlc import Stride, tick
 from meshnode.store.sqlite.reader import Reader

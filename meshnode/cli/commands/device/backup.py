@@ -1,4 +1,6 @@
-"""Write a verified backup of this device: its keys, settings and database. The node may keep running.
+"""Write a verified backup of this device: its keys, settings, database and adopted files. The node may keep running.
+
+If an adopted file is missing or damaged, the backup is written without it, and the exit code is 1.
 
 Anyone who can read the file can act as this device, unless it is encrypted. `--passphrase` asks for a passphrase at the
 terminal. With `--passphrase-fd`, the passphrase read there both encrypts the backup and opens protected keys.
@@ -7,7 +9,8 @@ terminal. With `--passphrase-fd`, the passphrase read there both encrypts the ba
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 
 from meshnode.api.views.backup import BackupView, Progress
@@ -43,12 +46,29 @@ def run(options: argparse.Namespace) -> int:
         view = backup(options.file, home, passphrase=passphrase, force=options.force, progress=report)
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
-        return 0
+    else:
+        _print(view)
+    warn_left_out(view.left_out)
+    return 1 if view.left_out else 0
+
+
+def _print(view: BackupView) -> None:
     print(f"Backed up {describe(view)} to {printable(view.file)}: {pluralize(view.bytes, 'byte')}, verified.")
+    print(adopted_lines(view.adopted), end="")
     if not view.encrypted:
         keys = "this device's key and the mesh's recovery key" if view.recovery_key else "this device's key"
         print(f"The file has no passphrase and contains {keys}. Keep it private, or use --passphrase.")
-    return 0
+
+
+def adopted_lines(paths: Sequence[str]) -> str:
+    """Return a line for each adopted file."""
+    return "".join(f"Adopted file: {printable(path)}\n" for path in paths)
+
+
+def warn_left_out(reasons: Mapping[str, str]) -> None:
+    """Name the adopted files that a backup or export lacks."""
+    for path, reason in reasons.items():
+        print(printable(f"warning: the adopted file {path} is not included: {reason}"), file=sys.stderr)
 
 
 def add_passphrase_flag(parser: argparse.ArgumentParser) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 
 from meshnode.api.views.common import IdentityView, KeysView, MovedView
 from meshnode.cli import connect
+from meshnode.cli.commands.device.backup import adopted_lines, warn_left_out
 from meshnode.cli.commands.start.join import check_timeout, invite_text
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_progress, print_result, printable
@@ -114,6 +115,7 @@ async def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
         if not is_protected(home.site_key_path):
             passphrase = new_passphrase() if number is None else read_descriptor(number, "--passphrase-fd")
         moved = export_device(home, options.file, passphrase)
+    warn_left_out(moved.left_out)
     return moved, (
         f"Exported {printable(moved.name)!r} (site {moved.short}) to {moved.file}. This home no longer writes or "
         "sends.\nOn the new device, run `meshnode identity import FILE`, then `meshnode up`. Until then, `meshnode "
@@ -126,9 +128,10 @@ async def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
 
     async with connect.new_home(options, "identity import") as home:
         moved = import_device(home, options.file)
+    warn_left_out(moved.left_out)
     return moved, (
-        f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\nNext: run `meshnode up`, then "
-        f"delete {moved.file}. Anyone who can open it can act as this device."
+        f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\n{adopted_lines(moved.adopted)}"
+        f"Next: run `meshnode up`, then delete {moved.file}. Anyone who can open it can act as this device."
     )
 
 

@@ -11,7 +11,13 @@ from collections.abc import Iterator
 
 from meshnode.api.views.backup import RestoreView
 from meshnode.cli import connect
-from meshnode.cli.commands.device.backup import add_passphrase_flag, backup_passphrase, describe, step_progress
+from meshnode.cli.commands.device.backup import (
+    add_passphrase_flag,
+    backup_passphrase,
+    describe,
+    step_progress,
+    warn_left_out,
+)
 from meshnode.cli.output import print_result, printable
 from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.home.config import Config
@@ -22,8 +28,14 @@ from meshnode.model.formatting import time_text
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", metavar="FILE", help="the backup to restore")
     parser.add_argument("--dry-run", action="store_true", help="verify the backup and show what would change")
-    parser.add_argument("--force", action="store_true", help="replace an existing node, keeping its files in a folder")
-    parser.add_argument("--database", metavar="FILE", help="where to put the database (default: where it was)")
+    parser.add_argument(
+        "--force", action="store_true", help="replace an existing node and adopted files, keeping them in a folder"
+    )
+    parser.add_argument(
+        "--database",
+        metavar="FILE",
+        help="where to put the first adopted file, or else the database (default: where it was)",
+    )
     add_passphrase_flag(parser)
 
 
@@ -42,13 +54,16 @@ def run(options: argparse.Namespace) -> int:
             progress=report,
         )
     print_result(view, options.output, "\n".join(map(printable, _lines(view))))
+    warn_left_out(view.left_out)
     return 0
 
 
 def _lines(view: RestoreView) -> Iterator[str]:
     date = f" as of {time_text(view.created_ms)}" if view.created_ms else ""
     yield f"{'Would restore' if view.dry_run else 'Restored'} {describe(view)}{date} to {view.home}."
-    yield f"Database: {view.database}"
+    for path in dict.fromkeys([view.database, *view.adopted, *view.unchanged]):
+        stays = " (the existing file stays, and is reconciled with the mesh; --force replaces it with the backup's)"
+        yield f"Database: {path}{stays if path in view.unchanged and path in view.adopted else ''}"
     if view.dry_run:
         if view.replaced:
             yield "This needs --force, which moves these files aside:"

@@ -1,0 +1,81 @@
+"""Decides where the databases of a backup go."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from meshnode.errors import UsageError
+from meshnode.features.adoption import status
+from meshnode.features.backup.unpack import unpacked_path
+from meshnode.home.config import Config
+from meshnode.home.database_file import DatabaseFile, read_adopted_files
+from meshnode.home.default_path import DATABASE
+from meshnode.home.directory import Home
+from meshnode.home.output_file import state_files
+from meshnode.store.tables import adopted_files
+
+
+@dataclass(slots=True)
+class Placement:
+    """Where each database will be. The lists hold the paths of adopted files."""
+
+    database: Path  # the one that `--database` refers to
+    moves: dict[Path, Path]  # from the staged file to its target
+    included: list[str] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+    unchanged: list[str] = field(default_factory=list)  # existing files that stay in place
+
+
+def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: str, *, force: bool) -> Placement:
+    """Record the final paths in the staged home. Raises UsageError if a path is unusable.
+
+    `setting` is the backup's `database` setting. `chosen` replaces the path of the first adopted file, or if there is
+    none, of the store.
+    """
+    files = sorted(read_adopted_files(store), key=lambda file: not file.options.primary)
+    setting = setting if files else chosen or setting
+    target = _target(home, setting, "--database FILE" if not files else "")
+    if setting and target != home.path.resolve() / DATABASE:
+        staged.change_setting("database", setting)
+    placement, taken = Placement(target, {store.path: target}), {target}
+    for file in files:
+        is_first, copy = file is files[0], unpacked_path(staged, file)
+        is_redirected = is_first and bool(chosen) and _real(home, chosen) != _real(home, file.path)
+        path = chosen if is_redirected else file.path
+        target = _target(home, path, "--database FILE" if is_first else "", needs_folder=copy.exists())
+        if target in taken:
+            raise UsageError(f"two databases cannot both be restored as {target}: name another file with --database")
+        taken.add(target)
+        if is_first:
+            placement.database = target
+        (placement.included if copy.exists() else placement.left_out).append(str(target))
+        # A file at a newly chosen path may be unrelated, so it is never merged with the mesh.
+        is_restored = copy.exists() and (force or is_redirected or not target.exists())
+        if is_restored:
+            placement.moves[copy] = target
+        elif target.exists():
+            placement.unchanged.append(str(target))
+        must_reconcile = not is_restored and not status.is_captured(target, file)
+        with closing(store.writer()) as database, database.transaction() as tx:
+            adopted_files.set_path(tx, file.no, path)
+            if must_reconcile:  # its later writes may be signed already, and peers have those events
+                adopted_files.request_reconciliation(tx, file.no, awaits_peer=True)
+    return placement
+
+
+def _real(home: Home, setting: str) -> Path:
+    return Path(os.path.realpath(Home(home.path, Config(database=setting)).database_path))
+
+
+def _target(home: Home, setting: str, flag: str, *, needs_folder: bool = True) -> Path:
+    target, folder = _real(home, setting), home.path.resolve()
+    alternative = f", or pass {flag}" if flag else ""
+    if target.is_dir() or target in (folder, *(folder / each.name for each in (*state_files(home), home.lock_path))):
+        raise UsageError(f"the database cannot be restored as {target}: free that name{alternative}")
+    is_made = folder.is_relative_to(target.parent) or target.is_relative_to(folder)
+    if needs_folder and not (target.parent.is_dir() or is_made):
+        raise UsageError(f"the folder for the database {target} is missing: create it{alternative}")
+    return target

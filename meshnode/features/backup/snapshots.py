@@ -1,0 +1,109 @@
+"""Consistent copies of the store and of the adopted files, for backups and identity exports."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from meshnode.api.views.backup import Progress, no_progress
+from meshnode.errors import BusyError, DamagedError, NotFoundError, StoreError
+from meshnode.features.adoption.file import app_file
+from meshnode.features.backup import archive
+from meshnode.features.integrity.check_file import check_file
+from meshnode.features.integrity.findings import Findings
+from meshnode.home.database_file import DatabaseFile, create_private, read_adopted_files
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.connection import copy_pages
+from meshnode.store.sqlite.database import BUSY_MS
+
+
+@dataclass(slots=True)
+class Snapshots:
+    """The copies of a home's databases."""
+
+    store: DatabaseFile
+    parts: dict[str, Path] = field(default_factory=dict)  # every copy, by its name in the archive
+    included: list[str] = field(default_factory=list)  # the paths of the adopted files that were copied
+    left_out: dict[str, str] = field(default_factory=dict)  # why each of the others was not, by path
+
+    @property
+    def sizes(self) -> dict[str, int]:
+        """The size of each part."""
+        return {name: path.stat().st_size for name, path in self.parts.items()}
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the content of the parts, in order."""
+        for path in self.parts.values():
+            with path.open("rb") as stream:
+                yield from archive.chunks_of(stream)
+
+
+def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Progress = no_progress) -> Snapshots:
+    """Copy the store and the adopted files into a private folder. An unusable adopted file is left out.
+
+    The store is copied last, so that it has every change that the copies of the files count as captured.
+    """
+    copies, errors = {}, {}
+    for file in read_adopted_files(store):
+        path, copy = home / file.path, folder / archive.adopted_part(file.no)
+        try:
+            _copy_adopted(path, copy, lambda step, done, total, name=file.path: progress(f"{step} {name}", done, total))  # type: ignore[misc]
+            copies[file.no] = copy
+        except (BusyError, NotFoundError, StoreError) as error:
+            copy.unlink(missing_ok=True)
+            errors[file.no] = "it is damaged" if isinstance(error, DamagedError) else str(error)
+    snapshots = Snapshots(take_snapshot(store, folder / archive.DATABASE, progress))
+    snapshots.parts[archive.DATABASE] = snapshots.store.path
+    for file in read_adopted_files(snapshots.store, immutable=True):
+        if file.no in copies:
+            snapshots.parts[archive.adopted_part(file.no)] = copies[file.no]
+            snapshots.included.append(str(home / file.path))
+        else:
+            snapshots.left_out[str(home / file.path)] = errors.get(file.no, "it was adopted during the copy")
+    return snapshots
+
+
+def take_snapshot(source: DatabaseFile, path: Path, progress: Progress = no_progress) -> DatabaseFile:
+    """Copy one committed state of a database to a new private file, without blocking its writers."""
+    create_private(path)
+    with closing(source.reader(immutable=source.stands_alone)) as reader:
+        reader.copy_into(path, lambda done, total: progress("copying", done, total))
+    return replace(source, path=path)
+
+
+def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> tuple[bytes, int]:
+    """Return the site and event count of a store that is not open. Raises DamagedError if it is damaged."""
+    _check_structure(snapshot, progress)
+    with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
+        return meta.read_bytes(tx, meta.SITE), int(tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
+
+
+def check_adopted_copies(paths: Iterable[Path]) -> None:
+    """Raise DamagedError if one of these copies of adopted files is damaged."""
+    for path in paths:
+        _check_structure(DatabaseFile(path), no_progress)
+
+
+def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:
+    if path.is_file() and DatabaseFile(path).stands_alone:
+        take_snapshot(DatabaseFile(path), copy, progress)
+    else:
+        create_private(copy)
+        with app_file.open_file(path, BUSY_MS / 1000) as db:
+            copy_pages(sqlite3, db, copy, None, lambda done, total: progress("copying", done, total))
+    _check_structure(DatabaseFile(copy), progress)
+
+
+def _check_structure(snapshot: DatabaseFile, progress: Progress) -> None:
+    size = snapshot.path.stat().st_size
+    progress("checking", 0, size)
+    with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
+        findings = Findings()
+        tx.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
+        check_file(tx, snapshot.sqlite, findings)
+        if findings.needs_rebuild:
+            raise DamagedError(f"the database {snapshot.path} is damaged")
+    progress("checking", size, size)
