@@ -35,8 +35,7 @@ def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
         if migrations.format_of(tx) != migrations.FORMAT:
             raise CheckSkippedError("the database has a different format version (see the `database` check)")
         files = status.file_views(tx, context.home.path)
-        paused = {file.database: file.problem for file in files if file.problem}
-        problems = paused if context.running else status.unfinished_work(tx, context.home.path)
+        problems = (status.lasting_problems if context.running else status.unfinished_work)(tx, context.home.path)
         return AdoptedFacts(sum(len(file.tables) for file in files), problems, context.running)
 
 

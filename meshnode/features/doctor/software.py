@@ -6,12 +6,15 @@ import asyncio
 import platform
 import sqlite3
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from importlib import metadata
 
 from meshnode.api.views.doctor import FindingView
+from meshnode.errors import MeshError
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, or_passed, warned
+from meshnode.home.database_file import adopted_paths
 
 TESTED = ((3, 11), (3, 13))  # oldest and newest tested Python
 # The WAL-reset bug (sqlite.org/wal.html): a write concurrent with a checkpoint can corrupt the database.
@@ -40,8 +43,14 @@ async def probe_versions(context: DiagnosticContext) -> VersionFacts:
         sqlite.sqlite_version_info,
         metadata.version("meshnode"),
         await asyncio.to_thread(lambda: tuple((name, _version(name)) for name in PACKAGES)),
-        bool(context.config.database),
+        bool(context.config.database) or await asyncio.to_thread(_has_adopted_files, context),
     )
+
+
+def _has_adopted_files(context: DiagnosticContext) -> bool:
+    with suppress(MeshError, OSError):  # the `database` check reports it
+        return bool(adopted_paths(context.home))
+    return False
 
 
 def _version(name: str) -> str:
@@ -69,7 +78,7 @@ def _versions(facts: VersionFacts) -> Iterator[FindingView]:
         yield warned("versions", found, f"use Python {first} to {last}")
     if facts.shared and not _reset_safely(facts.sqlite):
         found = (
-            f"an application shares this database, and the WAL-reset bug in SQLite {_text(facts.sqlite)} can corrupt "
+            f"an application shares a database, and the WAL-reset bug in SQLite {_text(facts.sqlite)} can corrupt "
             "it when two programs write at once"
         )
         todo = f"use a Python with SQLite {_text(WAL_RESET_FIXED_FROM)} or later, in the application too"

@@ -30,7 +30,7 @@ from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import event_log, held, pending_purges, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import queries, shapes
+from meshnode.store.tables import adopted_files, queries, shapes
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_states import unpack_state
 
@@ -83,6 +83,8 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
             findings.add_difference(entry.text, "table", destination)
         elif shapes.read(tx, destination.no) != (shapes.shape_of(destination), None):
             findings.add_difference(entry.text, "table", "a schema change is not applied to all rows yet: run the node")
+        elif adopted_files.has_old_unsigned(tx, destination.no):
+            findings.add_difference(entry.text, "table", "some SQL writes are not signed yet: run the node")
         else:
             findings.tables += 1
             _Table(tx, sqlite, entry, destination, findings, claims).check()

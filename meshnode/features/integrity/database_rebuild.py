@@ -36,6 +36,9 @@ _SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
 _LOCK_OFFSET, _LOCK_BYTES = 0x40000000, 512  # the range that SQLite locks
 _BLOCK_BYTES: Final = 4096
 
+Fill = Callable[[Pages, Path], SalvageReport]
+"""Builds a complete database at a path from the pages of a damaged one."""
+
 
 def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[int], None]) -> SalvageReport:
     """Rebuild the database of a locked home. This process must have no connection to it.
@@ -50,7 +53,29 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
     try:
         if not path.exists() and _sibling(home.database_path, ".rescued").exists():  # killed before `relink`
             relink(home.database_path)
-            path = home.database_path.resolve()
+    except OSError as error:
+        raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
+
+    def fill(pages: Pages, draft: Path) -> SalvageReport:
+        pragmas = pages.pragmas() or manifest.pragmas
+        pages.encoding = str(pragmas.get("encoding", pages.encoding))
+        file = encrypted_file(draft, key) if pages.key or manifest.encrypted else DatabaseFile(draft)
+        rebuilder = Rebuilder(Salvage(pages, manifest.schema), manifest, environment(file), key, progress)
+        create_empty(file, pragmas)
+        with closing(file.writer()) as database:
+            report = rebuilder.build(database, home.incarnation() or secrets.token_bytes(INCARNATION_BYTES))
+            database.empty_wal()
+        return report
+
+    return replace_damaged(home, key, home.database_path.resolve(), fill, marker="meshnode_meta")
+
+
+def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker: str) -> SalvageReport:
+    """Replace a database with the one that `fill` builds from its pages. Raises BusyError and StoreError.
+
+    `marker` is a table that tells the database from a new one that an application has created at its path.
+    """
+    try:
         with ExitStack() as stack:
             old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
             if old is not None:
@@ -58,7 +83,7 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
             kept = Path(tempfile.mkdtemp(prefix=time.strftime("damaged-%Y%m%d-"), dir=home.path))
             try:
                 _keep(old, path, kept)
-                report = _build(home, key, manifest, kept / path.name, progress)
+                report = _build(path, kept / path.name, key, fill, marker)
             except BaseException:
                 shutil.rmtree(kept)  # the original is untouched
                 raise
@@ -70,6 +95,11 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
     except OSError as error:
         raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
     return report
+
+
+def is_half_replaced(path: Path) -> bool:
+    """Return whether a rebuild was killed between removing the old file and installing the new one."""
+    return _sibling(path, ".rebuilt").exists() and not (path.exists() and path.stat().st_size)
 
 
 def rescue_unlinked(database: Database) -> bool:
@@ -158,37 +188,30 @@ def _reading(path: Path) -> BinaryIO:
     return path.open("rb") if path.exists() else io.BytesIO()
 
 
-def _build(home: Home, key: SiteKey, manifest: Manifest, copy: Path, progress: Callable[[int], None]) -> SalvageReport:
-    path = home.database_path.resolve()
+def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> SalvageReport:
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _reading(copy) as old, _reading(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())
-        if ready.exists() and _was_removed(path, pages):
+        if ready.exists() and _was_removed(path, pages, marker):
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
-        pragmas = pages.pragmas() or manifest.pragmas
-        pages.encoding = str(pragmas.get("encoding", pages.encoding))
-        file = encrypted_file(draft, key) if pages.key or manifest.encrypted else DatabaseFile(draft)
-        rebuilder = Rebuilder(Salvage(pages, manifest.schema), manifest, environment(file), key, progress)
         try:
-            _create(file, pragmas)
-            with closing(file.writer()) as database:
-                report = rebuilder.build(database, home.incarnation() or secrets.token_bytes(INCARNATION_BYTES))
-                database.empty_wal()
+            report = fill(pages, draft)
             draft.replace(ready)
         finally:
             _remove(draft)
     return report
 
 
-def _was_removed(path: Path, pages: Pages) -> bool:
-    """Return whether the node's database is gone. Otherwise it may be newer than an earlier rebuild's result."""
+def _was_removed(path: Path, pages: Pages, marker: str) -> bool:
+    """Return whether the database is gone. Otherwise it may be newer than an earlier rebuild's result."""
     if not (path.exists() and path.stat().st_size and pages.is_readable()):
         return True
     found = Salvage(pages, ())  # an application may have created a new file at this path
-    return SCHEMA not in found.damaged and ("table", "meshnode_meta") not in found.schema
+    return SCHEMA not in found.damaged and ("table", marker) not in found.schema
 
 
-def _create(file: DatabaseFile, pragmas: dict[str, int | str]) -> None:
+def create_empty(file: DatabaseFile, pragmas: dict[str, int | str]) -> None:
+    """Create a database with the header settings of the one that it replaces."""
     _remove(file.path)
     create_private(file.path)
     try:

@@ -34,11 +34,12 @@ class Repairable:
     counted: bool = False  # the event counters are wrong
     metered: bool = False  # the counters of held events are wrong
     streams: int = 0  # damaged delivery streams and requests
+    files: set[int] = field(default_factory=set)  # adopted files whose rows differ from their base
 
     def __bool__(self) -> bool:
         return any(
             (self.rows, self.gaps, self.damaged, self.mislabelled, self.watermarks, self.last, self.streams)
-        ) or (self.clock or self.counted or self.metered)
+        ) or (self.clock or self.counted or self.metered or bool(self.files))
 
     def text(self) -> str:
         """Summarize the damage for a notice."""
@@ -49,6 +50,7 @@ class Repairable:
             (len(self.mislabelled), "log entries"),
             (len(self.watermarks), "watermarks"),
             (self.streams, "streams"),
+            (len(self.files), "adopted files"),
             (self.clock + bool(self.last) + self.counted + self.metered, "counters"),
         )
         return ", ".join(f"{count} {what}" for count, what in parts if count)
@@ -66,6 +68,7 @@ class Findings:
     differences: list[Difference] = field(default_factory=list)
     mendable: Repairable = field(default_factory=Repairable)
     needs_rebuild: bool = False
+    damaged_files: bool = False  # an adopted file needs a rebuild
 
     def damaged(self, where: str, what: str) -> None:
         """Note damage that only a rebuild of the database repairs."""

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, closing
+from contextlib import AbstractAsyncContextManager, closing, nullcontext
+from functools import partial
 
 from msgspec.structs import replace
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import CheckReport, DifferenceView
 from meshnode.errors import CorruptStateError, DamagedError, UsageError
+from meshnode.features.integrity.adopted_rebuild import damaged_files, rebuild_file
+from meshnode.features.integrity.check_adopted import stored_fault
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_state import UNREADABLE, state_faults
 from meshnode.features.integrity.database_rebuild import rebuild, relink, rescue_unlinked
@@ -52,7 +55,7 @@ async def repair_home(
             manifest = await _rejoin(home, key, manifest, invite)
         return await run_in_thread_shielded(lambda: rebuild(home, key, manifest, progress))
 
-    return await _repair(home, key, in_place, replace_file)
+    return await _repair(home, key, in_place, replace_file, nullcontext)
 
 
 async def repair_running(
@@ -74,7 +77,7 @@ async def repair_running(
                 lambda: rebuild(home, key, _load_manifest(home, key), lambda _events: None)
             )
 
-    return await _repair(home, key, in_place, replace_file)
+    return await _repair(home, key, in_place, replace_file, suspended)
 
 
 async def _repair(
@@ -82,18 +85,33 @@ async def _repair(
     key: SiteKey,
     in_place: Callable[[], Awaitable[CheckReport]],
     replace_file: Callable[[], Awaitable[SalvageReport]],
+    suspended: Callable[[], AbstractAsyncContextManager[None]],
 ) -> CheckReport:
-    """Run `in_place`, preceded by `replace_file` if the damage requires it."""
+    """Run `in_place`, preceded by `replace_file` and by rebuilds of adopted files if the damage requires them."""
+    rebuilt: list[SalvageReport] = []
+
+    async def repair_rest() -> CheckReport:
+        if files := await run_in_thread_shielded(lambda: damaged_files(home, key)):
+            async with suspended():
+                for file in files:
+                    rebuilt.append(await run_in_thread_shielded(partial(rebuild_file, home, key, file)))  # noqa: PERF401
+        return _with_rebuilds(await in_place(), rebuilt)
+
     try:
         if not await run_in_thread_shielded(lambda: _needs_rebuild(home, key)):
-            return await in_place()
+            return await repair_rest()
     except (DamagedError, CorruptStateError):
         pass
-    salvaged = await replace_file()
-    report = await in_place()
-    notes = [DifferenceView(table="", where="database file", what=f"rebuilt: {salvaged.summary}")]
-    notes += [DifferenceView(table="", where=NOT_SALVAGED, what=loss) for loss in salvaged.losses]
-    return replace(report, mended=report.mended + 1, mendings=[*notes, *report.mendings])
+    rebuilt.append(await replace_file())
+    return await repair_rest()
+
+
+def _with_rebuilds(report: CheckReport, rebuilt: list[SalvageReport]) -> CheckReport:
+    notes = []
+    for each in rebuilt:
+        notes.append(DifferenceView(table="", where="database file", what=f"rebuilt: {each.summary}"))
+        notes += [DifferenceView(table="", where=NOT_SALVAGED, what=loss) for loss in each.losses]
+    return replace(report, mended=report.mended + len(rebuilt), mendings=[*notes, *report.mendings])
 
 
 def _load_manifest(home: Home, key: SiteKey) -> Manifest:
@@ -115,7 +133,7 @@ def _needs_rebuild(home: Home, key: SiteKey) -> bool:
             check_file(tx, file.sqlite, findings)
             if findings.needs_rebuild or found <= 0 or meta.read(tx, meta.SITE) != key.site:
                 return True
-            return found == migrations.FORMAT and bool(state_faults(tx, file.sqlite))
+            return found == migrations.FORMAT and bool(state_faults(tx, file.sqlite) or stored_fault(tx))
     except UNREADABLE:
         return True
 

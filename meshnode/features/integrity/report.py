@@ -1,38 +1,27 @@
-"""Run `check` and its in-place repair, and build the report (profile §5)."""
+"""Run the in-place repair of `check`, and build the report (profile §5)."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from types import ModuleType
 from typing import Final
 
 from meshnode.api.views.common import CheckReport, DifferenceView
 from meshnode.errors import REPAIR_ADVICE, DamagedError
-from meshnode.features.integrity.check import check_node
 from meshnode.features.integrity.findings import Difference, Findings
 from meshnode.limits import BATCH_EVENTS
-from meshnode.model.membership import Membership
 from meshnode.runtime.storage import Storage
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
 
 NOT_SALVAGED: Final = "not salvaged"  # `where` of a `mendings` entry that reports a loss
 ROUNDS: Final = 3  # rows that depend on damaged events are found only after those events are removed
 
 
-def check_report(tx: Tx, sqlite: ModuleType, membership: Membership) -> CheckReport:
-    """Recompute rows and clocks from the log; signatures are verified under the keys of `membership`."""
-    return view_of(check_node(tx, sqlite, membership.key_of))
-
-
 async def check_and_repair(
-    storage: Storage, membership: Callable[[Tx], Membership], reconnect: Callable[[], Awaitable[None]]
+    storage: Storage, check: Callable[[], Awaitable[Findings]], reconnect: Callable[[], Awaitable[None]]
 ) -> CheckReport:
     """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead."""
     from meshnode.features.integrity.reconstruct import restore_own_events
     from meshnode.features.integrity.repair import RepairJob  # loads the engine
-
-    async def check() -> Findings:
-        return await storage.read_isolated(lambda tx: check_node(tx, storage.file.sqlite, membership(tx).key_of))
 
     first = found = await check()
     if found.needs_rebuild:
@@ -50,6 +39,8 @@ async def check_and_repair(
         for start in range(0, len(mendable.rows), BATCH_EVENTS):
             keys = mendable.rows[start : start + BATCH_EVENTS]
             await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
+        for no in sorted(mendable.files):
+            await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
         if mendable.streams or mendable.gaps or mendable.damaged:
             await reconnect()
         found = await check()
@@ -69,7 +60,7 @@ def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
         differences=_views(found.differences),
         mended=max(before.count - found.count, len(gone)) if before else 0,
         mendings=_views(gone),
-        mendable=bool(found.mendable) or found.needs_rebuild,
+        mendable=bool(found.mendable) or found.needs_rebuild or found.damaged_files,
     )
 
 

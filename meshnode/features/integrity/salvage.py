@@ -18,6 +18,7 @@ from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import StoreError
+from meshnode.features.integrity import salvage_adopted
 from meshnode.features.integrity.check_conflicts import is_intact
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
 from meshnode.features.integrity.clock_stride import start_stride
@@ -47,6 +48,7 @@ _KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
     "policy": policies.read,
     DUPLICATE_IDENTITY: lambda _tx: None,
     adopted_files.OLD_JOURNAL: lambda _tx: None,
+    adopted_files.CAPTURED_BEFORE: lambda tx: meta.read_counter(tx, adopted_files.CAPTURED_BEFORE),
 }
 _NO_MEMBERSHIP: Final = (
     "neither the database nor the home has a readable copy of this device's membership, so nothing was changed: run "
@@ -92,9 +94,11 @@ class Rebuilder:
             self._restore_log(context, tx)
             self._restore_tables(context, tx, copied)
             self._restore_conflicts(context, tx)
-        engine = Engine.open(database, self._env, self._key)
-        while engine.follow_schema():  # signs captured writes, then writes lost rows from the log
-            pass
+            self._restore_adoption(context, tx)
+        with salvage_adopted.keeping_unsigned_rows(context):
+            engine = Engine.open(database, self._env, self._key)
+            while engine.follow_schema():  # writes lost rows from the log
+                pass
         engine.context.transact(lambda tx: self._finish(engine.context, tx))
         return self._report
 
@@ -150,8 +154,6 @@ class Rebuilder:
                 "the encryption setting, so the new database is not encrypted: to encrypt it, run "
                 "`meshnode identity export FILE` and `meshnode identity import FILE --encrypt` before syncing"
             )
-        if self._is_lost("meshnode_adopted"):
-            self._lose("the list of adopted tables: if there were any, run `meshnode adopt` again")
 
     def _restore_records(self, context: Context, tx: Tx) -> None:
         stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))
@@ -239,6 +241,20 @@ class Rebuilder:
         meta.write(tx, meta.NEXT_CONFLICT_CHANGE, kept + 1)
         if "meshnode_conflicts" in self._source.damaged:
             self._lose("entries of the conflict ledger may be missing; the other author of each still has it")
+
+    def _restore_adoption(self, context: Context, tx: Tx) -> None:
+        source = self._source
+        salvage_adopted.restore_files(context, tx, source, self._manifest)
+        salvage_adopted.restore_file_conflicts(context, tx, source)
+        predates_files = ("table", "meshnode_files") not in source.schema and SCHEMA not in source.damaged
+        if self._is_lost("meshnode_adopted") or (self._is_lost("meshnode_files") and not predates_files):
+            self._lose("the list of adopted tables: if there were any, run `meshnode adopt` again")
+        if adopted_files.read_all(tx) and "meshnode_file_conflicts" in source.damaged:
+            self._lose("conflicts of adopted files may be missing, with the values that only they had")
+        if adopted_files.has_old_adoption(tx):
+            salvage_adopted.restore_old_queue(context, tx, source)
+            if "meshnode_captured" in source.damaged:
+                self._lose("the queue of unsigned SQL writes: deleted rows may reappear, and edits become conflicts")
 
     def _finish(self, context: Context, tx: Tx) -> None:
         # Triggers come last: they already fired when the restored rows were first written.

@@ -1,12 +1,18 @@
-"""The `check` operation, which verifies the database against its log."""
+"""The `check` operation, which verifies the database against its log, and the adopted files against the database."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 
 from meshnode.api.views.common import CheckReport
-from meshnode.features.integrity.report import check_and_repair, check_report
+from meshnode.features.integrity.check import check_node
+from meshnode.features.integrity.findings import Findings
+from meshnode.features.integrity.report import check_and_repair, view_of
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
 
 
 class IntegrityService:
@@ -16,16 +22,31 @@ class IntegrityService:
     async def check(self, *, repair: bool = False) -> CheckReport:
         if repair:
             return await self.repair_in_place(_no_connections)
-        storage = self._runtime.storage
-        return await storage.read_isolated(
-            lambda tx: check_report(tx, storage.file.sqlite, self._runtime.membership(tx))
-        )
+        return view_of(await self._find())
 
     async def repair_in_place(self, reconnect: Callable[[], Awaitable[None]]) -> CheckReport:
         """Repair the open database, and request lost events from peers."""
-        report = await check_and_repair(self._runtime.storage, self._runtime.membership, reconnect)
+
+        async def check() -> Findings:
+            await self._runtime.files.flush(FLUSH_S if self._runtime.running else math.inf)
+            return await self._find()
+
+        report = await check_and_repair(self._runtime.storage, check, reconnect)
         await self._runtime.peers.ask()
         return report
+
+    async def _find(self) -> Findings:
+        runtime = self._runtime
+
+        def find(tx: Tx) -> Findings:
+            findings = check_node(tx, runtime.storage.file.sqlite, runtime.membership(tx).key_of)
+            if not findings.needs_rebuild and adopted_files.read_all(tx):
+                from meshnode.features.integrity.check_adopted import check_adopted  # loads the engine
+
+                check_adopted(tx, runtime.home.path, findings, running=runtime.running)
+            return findings
+
+        return await runtime.storage.read_isolated(find)
 
 
 async def _no_connections() -> None:

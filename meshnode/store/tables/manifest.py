@@ -10,12 +10,12 @@ from meshnode.codec.digest import blake3_256
 from meshnode.store.log import records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
 
 _PRAGMAS: Final = ("encoding", "auto_vacuum", "user_version", "application_id")
 _COLUMNS: Final = {
     "meshnode_tables": ("no", "schema", "name", "registered", "own_numbers", "class"),
     "meshnode_adopted": ("table_no",),
-    "meshnode_files": ("no", "path", "options"),
     "meshnode_forgotten": ("table_no", "key"),
     "meshnode_addresses": ("site", "address", "last_ok_ms"),
 }
@@ -54,13 +54,17 @@ def is_schema_object(values: Any) -> bool:
 def read_manifest(tx: Tx) -> Manifest:
     """Collect the manifest from a database."""
     objects = tx.execute("SELECT type, name, tbl_name, rootpage, sql FROM main.sqlite_master ORDER BY rowid").fetchall()
+    files = [
+        {"no": file.no, "path": file.path, "options": msgspec.msgpack.encode(file.options)}
+        for file in adopted_files.read_all(tx)  # without the released ones, which a rebuild must not adopt again
+    ]
     return Manifest(
         mesh_id=meta.read_bytes(tx, meta.MESH_ID),
         founder=meta.read_bytes(tx, meta.FOUNDER),
         records=[data for record_id, data in records.verified(tx) if blake3_256(data) == record_id],
         pragmas={name: tx.execute(f"PRAGMA {name}").fetchone()[0] for name in _PRAGMAS},
         schema=[SchemaObject(*row) for row in objects if is_schema_object(row)],
-        rows={table: _rows(tx, table, names) for table, names in _COLUMNS.items()},
+        rows={table: _rows(tx, table, names) for table, names in _COLUMNS.items()} | {"meshnode_files": files},
     )
 
 

@@ -1,0 +1,85 @@
+"""Rebuild a damaged adopted file from its readable pages. Lost rows of synced tables come from their base rows."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+from meshnode.errors import StoreError
+from meshnode.features.adoption.file import app_file
+from meshnode.features.integrity import database_rebuild
+from meshnode.features.integrity.check_adopted import file_damage, shown_rows, synced_tables
+from meshnode.features.integrity.page_reader import Pages
+from meshnode.features.integrity.salvage import SalvageReport
+from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
+from meshnode.features.integrity.salvage_tables import TableCopier
+from meshnode.home.database_file import DatabaseFile, database_of, read_adopted_files
+from meshnode.home.directory import Home
+from meshnode.model.formatting import pluralize
+from meshnode.model.site import SiteKey
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables.adopted_files import AdoptedFile
+
+
+def damaged_files(home: Home, key: SiteKey) -> list[AdoptedFile]:
+    """Return the adopted files that need a rebuild, or whose rebuild was interrupted."""
+    files = read_adopted_files(database_of(home, key))
+    paths = {file.no: (home.path / file.path).resolve() for file in files}
+    return [file for file in files if database_rebuild.is_half_replaced(paths[file.no]) or file_damage(paths[file.no])]
+
+
+def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:
+    """Rebuild a file that no program has open. Raises BusyError or StoreError, and then changes nothing."""
+    path = (home.path / file.path).resolve()
+    with closing(database_of(home, key).reader()) as reader, reader.snapshot() as store:
+        return database_rebuild.replace_damaged(
+            home, key, path, partial(_fill, store, file, path), marker=app_file.POSITION
+        )
+
+
+def _fill(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -> SalvageReport:
+    source = Salvage(pages, ())
+    if SCHEMA in source.damaged or pages.key:
+        raise StoreError(
+            f"the table definitions of {path} are unreadable, so it was left unchanged: replace it with a backup or "
+            "with another device's copy, and the node brings it up to date"
+        )
+    pragmas = pages.pragmas()
+    pages.encoding = str(pragmas.get("encoding", pages.encoding))
+    database_rebuild.create_empty(DatabaseFile(draft), pragmas)
+    copier, report = TableCopier(source, (), sqlite3), SalvageReport(f"copied the readable rows of {path}")
+    with app_file.open_file(draft) as db, app_file.transaction(db, write=True):
+        tx = Tx(db, no_fault)
+        copied = copier.copy_tables(tx)
+        report.losses += copier.create_all(tx, "index") + copier.create_all(tx, "view")
+        refilled = _refill(store, db, file, source.damaged)
+        # Capture triggers are left out, so the node installs them again and scans the tables for missed writes.
+        report.losses += copier.create_all(tx, "trigger")
+    if app_file.NOTES in source.damaged or refilled:
+        report.losses.append(f"SQL writes to {path} that were not signed yet, if they were on the damaged pages")
+    report.losses += [
+        f"table {name!r} is damaged and no peer has a copy: {pluralize(copied[name], 'row')} could be read, and others "
+        "may be missing"
+        for name in sorted((copied.keys() & source.damaged) - {*file.options.tables, app_file.NOTES, app_file.POSITION})
+    ]
+    return report
+
+
+def _refill(store: Tx, db: sqlite3.Connection, file: AdoptedFile, damaged: set[str]) -> bool:
+    """Put back the lost rows of synced tables before the application's triggers exist. Return whether any were lost."""
+    stamp, tables = (
+        app_file.read_stamp(db),
+        [each for each in synced_tables(store, db, file) if each[1].name in damaged],
+    )
+    if stamp is None or stamp.position != file.state.position:
+        return bool(tables)  # the base describes another file, and reconciliation supplies the rows
+    for table_no, table in tables:
+        noted = app_file.noted_rows(db, table, (file.state.note or (0,))[0])
+        deleted = {row.key for row in noted if row.note is not None and row.note.deleted_ms is not None}
+        for base in shown_rows(store, table_no):
+            key = table.key_of(base.view)
+            if key not in deleted and app_file.read_row(db, table, key) is None:
+                insert(Tx(db, no_fault), sqlite3, table.name, {name: base.view.get(name) for name in table.names})
+    return bool(tables)

@@ -1,0 +1,121 @@
+"""Check that each adopted file is intact and current, and that its rows equal their base rows."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from meshnode.errors import BusyError, MeshError, NotFoundError
+from meshnode.features.adoption import file_conflicts, status
+from meshnode.features.adoption.file import app_file, schema
+from meshnode.features.adoption.file.tables import AppTable, differing
+from meshnode.features.adoption.sync import base_rows, limits
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.bindings import read_bindings
+from meshnode.features.integrity.check_file import check_file
+from meshnode.features.integrity.check_state import UNREADABLE
+from meshnode.features.integrity.findings import Findings
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile
+
+_PAGE_ROWS: Final = 1024
+_DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+def check_adopted(tx: Tx, home: Path, findings: Findings, *, running: bool) -> None:
+    """Check every adopted file. A running node is always a little behind, which is not reported."""
+    if fault := stored_fault(tx):
+        findings.damaged("internal state", fault)
+        return
+    problems = status.lasting_problems(tx, home) if running else status.unfinished_work(tx, home)
+    for file in adopted_files.read_all(tx):
+        path = home / file.path
+        problem = problems.get(str(path), "")
+        if damage := file_damage(path):
+            findings.damaged_files = True
+            problem = f"the file is damaged: {damage}"
+        if problem:
+            findings.add_difference("", str(path), problem)
+            continue
+        try:
+            _compare_file(tx, path, file, findings)
+        except BusyError:
+            pass  # the application locked it just now
+        except MeshError as error:
+            findings.add_difference("", str(path), str(error))
+
+
+def stored_fault(tx: Tx) -> str:
+    """Return what is unreadable among the store's records of adopted files, or an empty string."""
+    try:
+        for file in adopted_files.read_all(tx):
+            read_bindings(tx, file.no)
+        for (row,) in tx.execute(
+            "SELECT row FROM meshnode_base UNION ALL SELECT row FROM meshnode_undo WHERE row NOT NULL"
+        ):
+            base_rows.unpack(row)
+        change = 0
+        while page := file_conflicts.changed_after(tx, change, _PAGE_ROWS):
+            change = page[-1].change
+    except UNREADABLE as error:
+        return f"unreadable state of an adopted file: {error}"
+    return ""
+
+
+def file_damage(path: Path) -> str:
+    """Return the first structural fault of an adopted file. A missing or locked file has none."""
+    findings = Findings()
+    try:
+        with app_file.open_file(path) as db, app_file.transaction(db):
+            db.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
+            check_file(Tx(db, no_fault), sqlite3, findings)
+    except (BusyError, NotFoundError):
+        return ""
+    except MeshError as error:
+        return str(error.__cause__) if getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF in _DAMAGED else ""
+    return findings.differences[0].what if findings.needs_rebuild else ""
+
+
+def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator[tuple[int, AppTable]]:
+    """Yield the number and definition of each table of the file that has a base."""
+    numbers = {binding.name: no for no, binding in read_bindings(tx, file.no).items()}
+    tables, _ = schema.describe(db, file.options.tables, file.options.references)
+    return ((numbers[table.name], table) for table in tables if table.name in numbers)
+
+
+def shown_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
+    """Yield the base rows that the file should have."""
+    after = b""
+    while page := base_rows.page(tx, table_no, after, _PAGE_ROWS):
+        yield from (base for _, base in page if not base.hidden)
+        after = page[-1][0]
+
+
+def _compare_file(tx: Tx, path: Path, file: AdoptedFile, findings: Findings) -> None:
+    with app_file.open_file(path) as db, app_file.transaction(db):
+        # The file's snapshot is the later one. If it is at the store's position, no capture or checkout was under way.
+        if status.position_problem(db, file) or status.schema_problem(tx, db, file):
+            return
+        for table_no, table in synced_tables(tx, db, file):
+            for where, what in _differences(tx, db, table_no, table):
+                findings.add_difference(table.name, f"{where} of {path}", what)
+                findings.mendable.files.add(file.no)
+
+
+def _differences(tx: Tx, db: sqlite3.Connection, table_no: int, table: AppTable) -> Iterator[tuple[str, str]]:
+    present = 0
+    for base in shown_rows(tx, table_no):
+        key = table.key_of(base.view)
+        values, where = app_file.read_row(db, table, key), f"row {', '.join(map(repr, key))}"
+        present += values is not None
+        if values is None:
+            yield where, "it is missing, and no delete was captured"
+        elif names := differing(values, base.view, table.columns):
+            yield where, f"column {names[0]!r} changed, and no write was captured"
+    if app_file.count_rows(db, table) > present:
+        extra = sum(limits.is_valid_key(row.key) for row in app_file.all_rows(db, table)) - present
+        if extra > 0:
+            yield "rows", f"{extra} of them appeared, and no insert was captured"

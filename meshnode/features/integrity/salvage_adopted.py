@@ -1,0 +1,113 @@
+"""Carry the state of adoption over to a rebuilt store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import msgspec
+
+from meshnode.engine.core.context import Context
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.integrity.check_state import UNREADABLE, mistyped
+from meshnode.features.integrity.salvage_reader import Salvage, insert
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import FileOptions, FileState, Position
+from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.manifest import Manifest
+
+
+def restore_files(context: Context, tx: Tx, source: Salvage, manifest: Manifest) -> None:
+    """List the adopted files again, without their base rows, so that each is reconciled with the store."""
+    stored = {row["no"]: row for row in source.rows(tx, "meshnode_files")}
+    listed = {row["no"]: row for row in manifest.rows.get("meshnode_files", ())}
+    for no, row in (stored | listed).items():  # the manifest is authenticated, so its path and options win
+        state = _state_of(stored.get(no, {}))
+        try:
+            msgspec.msgpack.decode(row["options"], type=FileOptions)
+            if type(row["path"]) is not str or (no not in listed and "meshnode_files" in manifest.rows and not state):
+                raise ValueError("damaged entry")
+        except UNREADABLE:
+            source.damaged.add("meshnode_files")
+            continue
+        insert(tx, context.env.sqlite, "meshnode_files", row | {"state": state})
+
+
+def _state_of(row: dict[str, Any]) -> bytes | None:
+    """Keep the user's answers and any pending erasure. The file may have rows that peers have yet to resend."""
+    with suppress(*UNREADABLE):
+        state = msgspec.msgpack.decode(row["state"], type=FileState)
+        state.position, state.planned, state.note, state.problem = Position(), None, None, ""
+        state.awaits_peer, state.modified_ms = True, 0
+        return msgspec.msgpack.encode(state)
+    return None
+
+
+def restore_file_conflicts(context: Context, tx: Tx, source: Salvage) -> None:
+    """Copy the readable conflicts of adopted files, which may have the only copy of a value."""
+    known = {entry.no for entry in context.tables.known(tx)}
+    change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
+    damaged = f"SELECT 1 FROM meshnode_file_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_file_conflicts')})"  # noqa: S608
+    for row in source.rows(tx, "meshnode_file_conflicts"):
+        try:
+            with tx.savepoint():
+                is_stored = row["table_no"] in known and insert(tx, context.env.sqlite, "meshnode_file_conflicts", row)
+                if not is_stored or tx.execute(damaged, (row["id"],)).fetchall():
+                    raise ValueError("damaged conflict")
+                (conflict,) = file_conflicts.find_by_prefix(tx, row["id"].hex())
+                change = max(change, conflict.change + 1)
+        except UNREADABLE:
+            source.damaged.add("meshnode_file_conflicts")
+    meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change)
+
+
+def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:
+    """Copy the queue of unsigned writes of a store that is inside an adopted file."""
+    for at in range(1, max((len(table.key) for table in _old_tables(context, tx)), default=1)):
+        tx.execute(f"ALTER TABLE meshnode_captured ADD COLUMN k{at}")
+    for row in source.rows(tx, "meshnode_captured"):
+        if not insert(tx, context.env.sqlite, "meshnode_captured", row):
+            source.damaged.add("meshnode_captured")
+    tx.execute(f"DELETE FROM meshnode_captured WHERE {mistyped(tx, 'meshnode_captured')}")  # noqa: S608
+    if not source.damaged.isdisjoint(("meshnode_log", "meshnode_rows")):
+        tx.execute("UPDATE meshnode_adopted SET looked = x''")  # as for an unfinished scan, a peer is heard first
+
+
+@contextmanager
+def keeping_unsigned_rows(context: Context) -> Iterator[None]:
+    """Undo what the block does to the rows in that queue. Rewriting a table from the log would revert them."""
+    with context.transaction() as tx:
+        tables = _old_tables(context, tx) if adopted_files.has_old_adoption(tx) else []
+        for table in tables:
+            tx.execute(
+                f"CREATE TEMP TABLE meshnode_kept_{table.no} AS SELECT {_columns(table)} FROM main.{table.quoted}"  # noqa: S608
+                f" WHERE {_is_queued(table)}"
+            )
+    yield
+    with context.transaction() as tx:
+        for table in tables:
+            kept, key = f"temp.meshnode_kept_{table.no}", ", ".join(quote(column.name) for column in table.key)
+            tx.execute(
+                f"DELETE FROM main.{table.quoted} WHERE {_is_queued(table, 'gone')}"  # noqa: S608
+                f" OR ({key}) IN (SELECT {key} FROM {kept})"
+            )
+            sql = f"INSERT OR REPLACE INTO main.{table.quoted} ({_columns(table)}) SELECT * FROM {kept}"  # noqa: S608
+            tx.execute(sql)
+            tx.execute(f"DROP TABLE {kept}")
+
+
+def _old_tables(context: Context, tx: Tx) -> list[ReplicatedTable]:
+    numbers = [no for (no,) in tx.execute("SELECT table_no FROM meshnode_adopted").fetchall()]
+    return [table for no in numbers if (table := context.destination(tx, context.tables.numbered(tx, no)))]
+
+
+def _columns(table: ReplicatedTable) -> str:
+    return ", ".join(map(quote, [*(column.name for column in table.key), *table.columns]))
+
+
+def _is_queued(table: ReplicatedTable, condition: str = "1") -> str:
+    key, places = ", ".join(quote(each.name) for each in table.key), ", ".join(f"k{at}" for at in range(len(table.key)))
+    return f"({key}) IN (SELECT {places} FROM meshnode_captured WHERE table_no = {table.no} AND {condition})"  # noqa: S608
