@@ -8,34 +8,41 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
+from meshnode.errors import MeshError, StoreError
 from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.sync.bindings import create_store_table, store_type
-from meshnode.home.database_file import DatabaseFile, create_private
+from meshnode.home.database_file import DatabaseFile, create_private, is_encrypted
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.output_file import database_files
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite import meta, migrations
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import adopted_files, queries, row_states
-from meshnode.store.tables.adopted_files import CAPTURED_BEFORE, OLD_JOURNAL, Existing, FileOptions, FileState
+from meshnode.store.tables.adopted_files import CAPTURED_BEFORE, OLD_JOURNAL, Existing, FileOptions, FileState, Position
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
-_OTHER_DATABASE: Final = "store.db"  # the store's name if the application's tables are in the home's own database
 _PAGE_ROWS: Final = 1024
 
 
 def move_store_out(home: Home) -> None:
     """Give the store a file of its own. The home must be locked, and no node may be writing."""
     old, setting = home.database_path, str(Path(home.config.database or DATABASE).expanduser())
-    name = _OTHER_DATABASE if old.resolve() == (home.path / DATABASE).resolve() else DATABASE
+    if is_encrypted(old):
+        raise StoreError(
+            f"{old} is encrypted and has adopted tables, which is no longer supported: run `meshnode release` with the "
+            "previous version first"
+        )
+    names = chain([DATABASE, "store.db"], (f"store-{number}.db" for number in count(2)))
+    name = next(name for name in names if _is_free(home.path / name, old, setting))
     for leftover in database_files(home.path / name):
         leftover.unlink(missing_ok=True)
     create_private(home.path / name)
@@ -53,6 +60,22 @@ def move_store_out(home: Home) -> None:
             _copy_signed_rows(source_tx, tx, table)
         _record_file(source_tx, tx, setting, tables)
     home.change_setting("database", "" if name == DATABASE else name)
+
+
+def _is_free(path: Path, old: Path, setting: str) -> bool:
+    """Return whether a name is unused, or holds only what an interrupted move left there."""
+    if not path.exists():
+        return True
+    if path.samefile(old):
+        return False
+    if not path.stat().st_size:
+        return True
+    with suppress(MeshError), app_file.open_file(path) as db:
+        if not app_file.has_table(db, "meshnode_files"):
+            return not app_file.read_catalog(db)
+        files = [(file.path, file.state.position) for file in adopted_files.read_all(Tx(db, no_fault))]
+        return files == [(setting, Position())]  # a store that was ever used has a position
+    return False
 
 
 def remove_old_store(db: sqlite3.Connection, tables: Sequence[AppTable], state: FileState) -> None:
