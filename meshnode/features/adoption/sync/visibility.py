@@ -128,7 +128,7 @@ class Visibility:
         for reference in table.app.references:
             if None in reference.wanted(base.own) or references.decode(reference, base.own) == references.DANGLING:
                 continue
-            if self._parents(reference, base, Role.HOLDER):
+            if self._refers_to_itself(table, reference, base) or self._parents(reference, base, Role.HOLDER):
                 continue
             if (standing_in := self._standing_in(reference, base)) is not None:
                 found.mapped.update(zip(reference.columns, map(standing_in.get, reference.parent_columns), strict=True))
@@ -141,6 +141,12 @@ class Visibility:
             else:
                 found.missing.append(reference)
         return found
+
+    def _refers_to_itself(self, table: BoundTable, reference: Reference, base: BaseRow) -> bool:
+        if reference.parent != table.app.name or not self._is_meant(reference, base, base):
+            return False
+        claim = reference.target.claim
+        return claim(reference.wanted(base.own)) == claim([base.own.get(name) for name in reference.parent_columns])
 
     def _parents(self, reference: Reference, child: BaseRow, role: Role) -> list[tuple[bytes, BaseRow]]:
         """Return the shown or the hidden rows that a foreign key names."""
