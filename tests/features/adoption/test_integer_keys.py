@@ -1,0 +1,143 @@
+"""Devices choose different ids, and two rows that get the same one never merge."""
+
+import pytest
+from support.engines import members
+from support.records import site_key
+from support.working_copies import adopted, agreed, sync
+
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.features.adoption.file.id_blocks import slot_of
+from meshnode.model.scope import Scope
+
+DECLARED = """CREATE TABLE album (id INTEGER PRIMARY KEY, title);
+CREATE TABLE item (id INTEGER PRIMARY KEY, name, album_id REFERENCES album);
+CREATE TABLE cover (album_id INTEGER PRIMARY KEY REFERENCES album, picture)"""
+UNDECLARED = DECLARED.replace("album_id REFERENCES album", "album_id INTEGER")
+ALBUMS = "SELECT title, name, picture FROM album JOIN item ON item.album_id = album.id JOIN cover USING (album_id) ORDER BY 1"
+
+
+def add_album(device, title, album_id=None):
+    with device.app() as db:
+        album_id = db.execute("INSERT INTO album VALUES (?, ?)", (album_id, title)).lastrowid
+        db.execute("INSERT INTO item VALUES (NULL, ?, ?)", (title, album_id))
+        db.execute("INSERT INTO cover VALUES (?, ?)", (album_id, title))
+    return album_id
+
+
+def whole(*titles):
+    return [(title, title, title) for title in sorted(titles)]
+
+
+def test_offline_inserts_keep_their_own_children_without_foreign_keys(tmp_path):
+    mesh, titles = adopted(tmp_path, UNDECLARED, count=3), []
+    for turn in range(3):
+        for device in mesh * 2:
+            titles.append(f"{turn} {len(titles)}")
+            add_album(device, titles[-1])
+        assert agreed(mesh, ALBUMS) == whole(*titles)
+    assert [device.conflicts() for device in mesh] == [[], [], []]
+
+
+def test_every_member_of_a_full_mesh_has_its_own_slot():
+    membership = members(site_key(number).public_key for number in range(1, 257))
+    assert {slot_of(membership, site) for site in membership.by_site} == set(range(256))
+
+
+def test_small_blocks_keep_ids_low_and_an_overflow_moves_to_the_next_one(tmp_path):
+    a, b = adopted(tmp_path, DECLARED, id_block=16)
+    for _ in range(20):
+        add_album(a, "a")
+        a.settle()
+        add_album(b, "b")
+        b.settle()
+    for device, title in ((a, "a"), (b, "b")):
+        ids = [each for (each,) in device.query("SELECT id FROM album WHERE title = ?", title)]
+        assert all(map(device.copy.session.blocks.owns, ids))
+    assert agreed([a, b], "SELECT count(*), max(id) < 3 * 4096 FROM album") == [(40, 1)]
+
+
+def test_the_sequence_is_set_again_after_a_rebuild(tmp_path):
+    _, b = adopted(tmp_path, DECLARED, "INSERT INTO album VALUES (1, '')")
+    rebuild = "CREATE TABLE n (id INTEGER PRIMARY KEY, title); INSERT INTO n SELECT * FROM album; DROP TABLE album"
+    b.do(f"{rebuild}; ALTER TABLE n RENAME TO album", foreign_keys=False)
+    b.settle()
+    assert b.copy.session.blocks.owns(add_album(b, "b"))
+
+
+def test_the_largest_possible_id_does_not_stop_inserts(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY)", f"INSERT INTO t VALUES ({2**63 - 1})")
+    for device in (a, b):
+        device.do("INSERT INTO t VALUES (NULL)")
+    assert agreed([a, b], "SELECT count(*) FROM t") == [(3,)]
+
+
+@pytest.mark.parametrize("resolver", [0, 1])
+def test_rows_with_one_id_stay_apart_and_resolving_renumbers_the_younger(resolver, tmp_path):
+    mesh = adopted(tmp_path, DECLARED)
+    add_album(mesh[1], "older", 7)
+    add_album(mesh[0], "younger", 7)
+    assert agreed(mesh, ALBUMS) == whole("older")
+    (conflict,) = (each for each in mesh[resolver].conflicts() if each.detail.kind == "id")
+    mesh[resolver].resolve(conflict, first=True)
+    assert agreed(mesh, ALBUMS) == whole("older", "younger")
+    assert [device.conflicts() for device in mesh] == [[], []]
+
+
+def test_a_collision_pauses_the_file_if_an_undeclared_reference_may_be_affected(tmp_path):
+    a, b = adopted(tmp_path, UNDECLARED)
+    add_album(a, "older", 7)
+    add_album(b, "younger", 7)
+    sync(a, b, strict=False)
+    assert "--reference item.album_id=album" in b.settle(strict=False)
+    assert (a.query(ALBUMS), b.query(ALBUMS)) == (whole("older"), whole("younger"))
+    for device in (a, b):
+        device.adopt(references={"item.album_id": "album"})
+    sync(a, b)
+    b.resolve(next(each for each in b.conflicts() if each.detail.kind == "id"), first=True)
+    assert agreed([a, b], ALBUMS) == whole("older", "younger")
+
+
+def test_an_edit_of_a_deleted_row_does_not_land_on_the_row_that_reuses_its_id(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, url, tag)", "INSERT INTO t VALUES (1, 'one', '')")
+    a.do("DELETE FROM t; INSERT INTO t VALUES (1, 'two', '')")
+    b.do("UPDATE t SET tag = 'about one'")
+    assert agreed([a, b], "SELECT * FROM t") == [(1, "two", "")]
+
+
+def test_replace_keeps_a_row_the_same_row(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, url, tag)", "INSERT INTO t VALUES (1, 'one', '')")
+    a.do("REPLACE INTO t VALUES (1, 'new', '')")
+    b.do("UPDATE t SET tag = 'tagged'")
+    assert agreed([a, b], "SELECT * FROM t") == [(1, "new", "tagged")]
+
+
+def test_rows_are_addressed_by_their_plain_id(tmp_path):
+    a, b = adopted(tmp_path, DECLARED)
+    add_album(a, "first", 1)
+    sync(a, b)
+    writes = [("album", 2, {"title": "second"}), ("item", 1, {"album_id": 2}), ("album", 1, {"title": "edited"})]
+    b.bench.engine.write([LocalChange("main", table, {"id": key}, columns) for table, key, columns in writes])
+    assert agreed([a, b], "SELECT title, name FROM album LEFT JOIN item ON album_id = album.id") == [
+        ("edited", None),
+        ("second", "first"),
+    ]
+    assert a.bench.get({"id": 2}, "album") == {"title": "second"}
+
+
+def test_a_scope_names_a_numbered_table_by_its_plain_name(tmp_path):
+    a, b = adopted(tmp_path, DECLARED)
+    add_album(a, "first")
+    a.settle()
+    verdicts = b.bench.deliver([event for _, event in a.own_log()], peer=1, scope=Scope(("*.*", "!main.album")))
+    assert sorted(verdicts) == ["applied", "applied", "dropped:scope"]
+
+
+def test_a_device_follows_the_key_form_that_the_mesh_uses(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE other (id TEXT PRIMARY KEY)")
+    for device in (a, b):
+        device.do("CREATE TABLE t (id INTEGER PRIMARY KEY, a)")
+    a.do("INSERT INTO t VALUES (1, 'one')")
+    a.adopt(own_numbers=True)
+    b.adopt()
+    assert agreed([a, b], "SELECT * FROM t") == [(1, "one")]
+    assert a.own_log()[0][1].key == {"id": 1}
