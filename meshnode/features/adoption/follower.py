@@ -117,18 +117,27 @@ class Follower:
         relay = asyncio.create_task(self._relay_store_changes(wake))
         try:
             with DatabaseWatch(self.path, wake.set) as watch:
-                polls = 0
+                polls, covered = 0, None  # the store's version that needs no further round
                 while True:
                     seen, begun = (watch.stamp(), self._store_version()), time.monotonic()
-                    step = await self.step()
+                    is_current = seen[1] == covered and self._last == Step() and not await self._has_file_changed()
+                    step = Step() if is_current else await self.step()
                     took_s = time.monotonic() - begun
                     if step.more or step.retry:  # give the application the lock, and the writer its other jobs
                         await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
+                    covered = None
                     if not step.more:
-                        written = await self._wait(watch, wake, seen, self._next_poll_s(watch, step, polls))
+                        poll_s = self._next_poll_s(watch, step, polls)
+                        written = await self._wait(watch, wake, seen, poll_s)
+                        # A late poll runs a round, because the version does not cover every change to the store.
+                        covered = seen[1] if written or poll_s < _POLLS_S[-1] else None
                         polls = 0 if written else polls + 1
         finally:
             relay.cancel()
+
+    async def _has_file_changed(self) -> bool:
+        async with self.lock:
+            return not self._closed and await self.host.run(self.copy.has_file_changed)
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
         uncertain = watch.has_wal() or step.retry

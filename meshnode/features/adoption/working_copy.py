@@ -81,6 +81,15 @@ class WorkingCopy:
             self.session.record_problem(step.problem)
         return step
 
+    def has_file_changed(self) -> bool:
+        """Return whether the file differs from what the last round saw. Unlike a round, this does not use the store."""
+        try:
+            with app_file.open_file(self._path) as db, app_file.transaction(db):
+                self.session.verify(db)
+                return app_file.last_note(db) != self.session.state.note
+        except (FileChangedError, MeshError):
+            return True
+
     def _step(self, db: sqlite3.Connection) -> Step:
         session = self.session
         self._preparation.run(db, self._sign_all)
