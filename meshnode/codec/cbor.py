@@ -18,6 +18,7 @@ Value: TypeAlias = "bool | int | float | str | bytes | list[Any] | dict[Any, Any
 _UNSIGNED_END: Final = 2**64
 _MAX_ERROR_CHARACTERS: Final = 120  # cbor2's error messages may quote a key of any size, so they are cut to this length
 _ATOMS: Final = frozenset({str, bytes, bool, type(None)})
+_KEY_VALUES: Final = frozenset({str, bytes, int})
 
 
 class _NoTags(Mapping[int, Any]):
@@ -167,6 +168,10 @@ def check_items_untrusted(data: bytes, most: int) -> None:
 def encode(value: Value) -> bytes:
     """Return the deterministic encoding of `value`. Raises CodecError if it is outside the data model."""
     try:
+        if type(value) is dict and set(map(type, value.values())) <= _KEY_VALUES:  # a row's key, which needs one pass
+            for item in value.values():
+                _checked(item, 1)
+            return dump({key: value[key] for key in _ordered_keys(value)}, floats=False)
         ordered = _sorted(value, 0)
         return dump(ordered, floats=_checked(ordered, 0))
     except UnicodeEncodeError:

@@ -31,6 +31,12 @@ def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowS
     return found
 
 
+def get(tx: Tx, table_no: int, key: bytes) -> RowState | None:
+    """Return one row's state, or None."""
+    found = tx.execute("SELECT state FROM meshnode_rows WHERE table_no = ? AND key = ?", (table_no, key)).fetchone()
+    return None if found is None else unpack_state(found[0])
+
+
 def unpack_state(stored: bytes) -> RowState:
     """Deserialize a row state. Raises CorruptStateError if it is malformed."""
     try:

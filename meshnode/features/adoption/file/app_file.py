@@ -12,7 +12,6 @@ from meshnode.errors import BusyError, NotFoundError, StoreError
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.store.sqlite.database import UnreadableText, read_text
 from meshnode.store.tables.adopted_files import Position
-from meshnode.store.tables.definition import quote
 
 NOTES: Final = "meshnode_notes"
 POSITION: Final = "meshnode_position"
@@ -149,7 +148,7 @@ def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[
 
 def read_row(db: sqlite3.Connection, table: AppTable, key: Sequence[Any]) -> Values | None:
     """Return the row with exactly this key, or None."""
-    rows = db.execute(f"{_select(table)} WHERE {table.key_condition}", key).fetchall()
+    rows = db.execute(f"{table.select} WHERE {table.key_condition}", key).fetchall()
     if not rows or rows[0][: len(key)] != tuple(key):  # with NOCASE, 'A' finds 'a'
         return None
     return dict(zip(table.names, rows[0], strict=True))
@@ -157,7 +156,7 @@ def read_row(db: sqlite3.Connection, table: AppTable, key: Sequence[Any]) -> Val
 
 def all_rows(db: sqlite3.Connection, table: AppTable) -> Iterator[FileRow]:
     """Yield every row of a table."""
-    for row in db.execute(f"{_select(table)} NOT INDEXED"):
+    for row in db.execute(f"{table.select} NOT INDEXED"):
         yield FileRow(row[: len(table.key)], dict(zip(table.names, row, strict=True)))
 
 
@@ -174,10 +173,6 @@ def count_rows(db: sqlite3.Connection, table: AppTable) -> int:
 def placeholder(value: Any) -> str:
     """Return the SQL parameter that stores a value with its type."""
     return "CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?"
-
-
-def _select(table: AppTable) -> str:
-    return f"SELECT {', '.join(map(quote, table.names))} FROM {table.quoted}"  # noqa: S608
 
 
 def note_ms(julian_day: float) -> int:

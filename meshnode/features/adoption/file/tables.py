@@ -101,6 +101,11 @@ class AppTable:
         return (*self.key_names, *self.columns)
 
     @cached_property
+    def select(self) -> str:
+        """A query for `names`."""
+        return f"SELECT {', '.join(map(quote, self.names))} FROM {self.quoted}"  # noqa: S608
+
+    @cached_property
     def number(self) -> int:
         """Identifies the table in capture notes, on every device alike."""
         return zlib.crc32(self.name.encode()) >> 1

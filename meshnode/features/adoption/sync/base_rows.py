@@ -127,6 +127,8 @@ def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -
         tx.execute("DELETE FROM meshnode_base WHERE table_no = ? AND key = ?", row)
     else:
         tx.execute("INSERT OR REPLACE INTO meshnode_base VALUES (?, ?, ?)", (*row, _encode(after)))
+    if before is not None and after is not None and _linking(before) == _linking(after):
+        return
     old, new = set(_links(row, before)), set(_links(row, after))
     for link in old - new:
         sql = "DELETE FROM meshnode_claims WHERE (table_no, claim, role, row_table_no, row_key) = (?, ?, ?, ?, ?)"
@@ -159,6 +161,11 @@ def rows_with(tx: Tx, table_no: int, claim: bytes | None, role: Role) -> list[tu
 def holder(tx: Tx, table_no: int, claim: bytes | None) -> tuple[bytes, BaseRow] | None:
     """Return the key and base of the shown row that has a claim, or None."""
     return next(iter(rows_with(tx, table_no, claim, Role.HOLDER)), None)
+
+
+def _linking(base: BaseRow) -> tuple[object, ...]:
+    """Return the fields that `_links` reads."""
+    return base.claims, base.parents, base.hidden, base.rival
 
 
 def _links(row: RowId, base: BaseRow | None) -> Iterator[tuple[int, bytes, int]]:

@@ -82,7 +82,7 @@ class BoundTable:
         """The foreign key that is also the table's key, as in a one-to-one relation."""
         return next((each for each in self.app.references if each.columns == self.app.key_names), None)
 
-    @property
+    @cached_property
     def text(self) -> str:
         return TableEntry(self.schema, self.name, self.no).text
 

@@ -28,7 +28,7 @@ def value_problem(value: Any, key_bytes: int = 0) -> str:
         return "its text is not UTF-8"
     if type(value) is float and not math.isfinite(value):
         return "it is infinite"
-    if isinstance(value, str | bytes) and size_of([value]) + key_bytes > _ROOM:
+    if isinstance(value, str | bytes) and _size(value) + key_bytes > _ROOM:
         return f"the value and its key exceed the event size limit of {EVENT_BYTES} bytes"
     return ""
 
@@ -38,7 +38,7 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
     part: Values = {}
     size = key_bytes
     for name, value in columns.items():
-        cost = size_of([name, value]) + 8
+        cost = _size(name) + _size(value) + 8
         if part and (len(part) == PAYLOAD_COLUMNS or size + cost > _ROOM):
             yield part
             part, size = {}, key_bytes
@@ -49,6 +49,8 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
 
 def size_of(values: Sequence[Any]) -> int:
     """Return the size of values in an event, without their headers."""
-    return sum(
-        len(each.encode()) if type(each) is str else len(each) if isinstance(each, bytes) else 9 for each in values
-    )
+    return sum(map(_size, values))
+
+
+def _size(value: Any) -> int:
+    return len(value.encode()) if type(value) is str else len(value) if isinstance(value, bytes) else 9

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 from meshnode.codec import cbor
@@ -46,18 +47,21 @@ def written_ms(rank: Rank) -> int:
 
 def load(tx: Tx, table: BoundTable, key_bytes: bytes) -> StoreRow | None:
     """Return a live or deleted row, or None if the store has no event for it."""
-    found = row_states.load(tx, table.no, [key_bytes]).get(key_bytes)
-    key: Any = None if found is None else cbor.decode_untrusted(key_bytes)
-    if found is None or key.keys() != set(table.key_names):  # left from an earlier primary key
+    state = row_states.get(tx, table.no, key_bytes)
+    key: Any = None if state is None else cbor.load_untrusted(key_bytes)  # validated when it was stored
+    if state is None or key.keys() != set(table.key_names):  # left from an earlier primary key
         return None
-    state = found[0]
-    names = [name for name in table.cells if name in state.columns]
-    where = " AND ".join(f"{quote(name)} = ?" for name in key)
-    sql = f"SELECT {', '.join(map(quote, names)) or 1} FROM main.{quote(table.text)} WHERE {where}"  # noqa: S608
-    row = tx.execute(sql, tuple(key.values())).fetchone() if state.exists else None
+    names = tuple(filter(state.columns.__contains__, table.cells))
+    row = tx.execute(_select(table.text, names, tuple(key)), tuple(key.values())).fetchone() if state.exists else None
     if row is None:
         return StoreRow(state, key, whole=False)
     return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, _is_whole(table, state))
+
+
+@lru_cache(maxsize=512)
+def _select(table: str, names: tuple[str, ...], key_names: tuple[str, ...]) -> str:
+    where = " AND ".join(f"{quote(name)} = ?" for name in key_names)
+    return f"SELECT {', '.join(map(quote, names)) or 1} FROM main.{quote(table)} WHERE {where}"  # noqa: S608
 
 
 def _is_whole(table: BoundTable, state: RowState) -> bool:
