@@ -31,6 +31,8 @@ class Preparation:
         self.warnings: list[str] = []
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None
+        self._raised = False  # the sequences were just raised, even if the application has since chosen other ids
+        self._mismatched: set[int] = set()
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
         """Leave the file with its triggers and an expected position. Raises FileChangedError."""
@@ -39,7 +41,7 @@ class Preparation:
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
             present = {fold(name) for _, name in catalog if isinstance(name, str)}
-            missing = session.update(lambda workspace, _state: self._include_added_tables(workspace, present))
+            missing = session.update(lambda workspace, _state: self._follow_store(workspace, present))
             if session.state.planned is not None:
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
             expected = session.is_expected(db)
@@ -60,15 +62,12 @@ class Preparation:
             session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp))
         unwatched = [table.name for table in tables if expected and not setup.is_watched(catalog, table)]
         self._bind(tables, unwatched, {**others, **local})
-        numbered = [table.app for table in session.numbered]
-        if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db):
-            self._prepared = (catalog, session.options)
+        numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
+        if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db, numbered):
+            self._prepared, self._raised = (catalog, session.options), False
             return
-        self._install(
-            db,
-            catalog,
-            None if expected else Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else 0),
-        )
+        new_stamp = Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else 0)
+        self._install(db, catalog, numbered, None if expected else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
     def has_caught_up(self, db: sqlite3.Connection) -> bool:
@@ -80,8 +79,22 @@ class Preparation:
         if not session.host.caught_up():
             return False
         session.update(lambda _workspace, state: setattr(state, "awaits_peer", False))
-        self._prepared = None  # the mesh may have turned out to use another key form
-        raise FileChangedError
+        raise FileChangedError  # the mesh may have turned out to use another key form
+
+    def _follow_store(self, workspace: Workspace, present: set[str]) -> list[str]:
+        """Follow the mesh's key forms and the node's tables. Return the definitions of tables that the file lacks."""
+        for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):
+            if not bindings.has_events(workspace.tx, table.no):
+                bindings.set_scan(workspace.tx, workspace.file_no, Scan.MATCH, only=table.no)
+                self._prepared = None
+            elif table.no not in self._mismatched:
+                self._mismatched.add(table.no)
+                sample = (
+                    "some devices adopted this table with `--own-numbers` and some without, so they do not sync it: "
+                    "release the file on one side, and adopt it again as the other did"
+                )
+                workspace.notice("schema-drift", table, sample)
+        return self._include_added_tables(workspace, present)
 
     def _include_added_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
         """Make the primary file show the tables of `table add`. Return the definitions of those that it lacks."""
@@ -110,7 +123,10 @@ class Preparation:
     def _start_over(self, workspace: Workspace, state: FileState, catalog: Catalog, stamp: Stamp | None) -> None:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
         session, known = self._session, state.position
-        if known.file_id and not any(each.scan is Scan.MATCH for each in session.bindings.values()):
+        matching = any(
+            each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
+        )
+        if known.file_id and not matching:
             state.existing, state.pristine = Existing.COPY, not setup.has_traces(catalog)
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
@@ -142,27 +158,29 @@ class Preparation:
         while session.run(lambda workspace: schema_changes.step(workspace.context, workspace.tx)):
             pass  # new columns are being filled from the log
 
-    def _is_outside_block(self, db: sqlite3.Connection) -> bool:
-        """Return whether a table that was just scanned or rebuilt would take another device's ids."""
+    def _is_outside_block(self, db: sqlite3.Connection, numbered: list[AppTable]) -> bool:
+        """Return whether a table that is new or was rebuilt would take another device's ids."""
         session = self._session
-        scanned = [table for table in session.numbered if session.bindings[table.no].scan]
-        largest = (id_blocks.largest_id(db, table.app) for table in scanned)
-        return any(id_blocks.can_number(each) and not session.blocks.owns(each + 1) for each in largest)
+        scanned = {binding.name for binding in session.bindings.values() if binding.scan and not self._raised}
+        return not all(
+            session.blocks.owns(id_blocks.largest_id(db, each) + 1) for each in numbered if each.name in scanned
+        )
 
-    def _install(self, db: sqlite3.Connection, catalog: Catalog, stamp: Stamp | None) -> None:
+    def _install(self, db: sqlite3.Connection, catalog: Catalog, numbered: list[AppTable], stamp: Stamp | None) -> None:
         session = self._session
         tables, largest = [table.app for table in session.tables], session.run(session.largest_ids)
         setup.use_wal(db)
         with app_file.transaction(db, write=True):
             if app_file.read_catalog(db) != catalog:
                 return
-            setup.install(db, catalog, tables, [table.app for table in session.numbered])
+            setup.install(db, catalog, tables, numbered)
             store_move.remove_old_store(db, tables, session.state)
             for table in session.numbered:
                 id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
             if stamp is not None:
                 app_file.write_stamp(db, stamp)
             failed = writer.limit_triggers(db, tables)
+        self._raised = True
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
         ]

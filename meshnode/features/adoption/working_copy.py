@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meshnode.errors import BusyError, MeshError, StoreError
-from meshnode.features.adoption.file import app_file, id_blocks, writer
+from meshnode.features.adoption.file import app_file, id_blocks, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.reading import FileReader
@@ -193,6 +193,8 @@ class WorkingCopy:
             raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
         for table in session.numbered:
             id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
+            if largest[table.no] == id_blocks.LAST_ID:
+                setup.allow_random_ids(db, table.app)
         db.execute("DELETE FROM meshnode_notes")
         app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
         return True

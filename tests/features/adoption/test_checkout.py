@@ -3,7 +3,7 @@
 from itertools import count
 
 import pytest
-from support.working_copies import Killed, adopted, agreed, sync
+from support.working_copies import Killed, adopted, agreed, devices, sync
 
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.features.adoption.sync import batches
@@ -57,8 +57,8 @@ def test_a_transaction_of_the_node_is_a_changeset(tmp_path):
 
 @pytest.mark.parametrize(("reporter", "newest", "shown"), [(1, 0, "a"), (3, 0, None), (3, 1, "a")])
 def test_events_that_will_never_arrive_do_not_delay_a_changeset(reporter, newest, shown, tmp_path):
-    mesh = a, b, _ = adopted(tmp_path, TABLE + "; CREATE TABLE private (id TEXT PRIMARY KEY)", count=3)
-    events = commit(a, "INSERT INTO t VALUES ('a', 0); INSERT INTO private VALUES ('a')")[:1]
+    mesh = a, b, _ = adopted(tmp_path, TABLE + "; CREATE TABLE unsent (id TEXT PRIMARY KEY)", count=3)
+    events = commit(a, "INSERT INTO t VALUES ('a', 0); INSERT INTO unsent VALUES ('a')")[:1]
     events += commit(a, "UPDATE t SET v = 1")[:newest]
     b.bench.deliver(events, peer=1)
     assert (b.settle(), b.query(IDS)) == (AWAITS_CHANGESET, [(None,)])
@@ -106,8 +106,6 @@ def test_only_the_local_statements_of_a_trigger_run_again(tmp_path):
 
 
 def test_functions_of_the_application_never_hide_a_row(tmp_path):
-    from support.working_copies import devices
-
     mesh = a, b = devices(tmp_path)
     for device in mesh:
         device.functions["fold"] = str.lower

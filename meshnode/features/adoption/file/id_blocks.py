@@ -10,11 +10,13 @@ import sqlite3
 from dataclasses import dataclass
 from typing import Final
 
+from meshnode.features.adoption.file.app_file import has_table
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.model.membership import Membership
 from meshnode.store.tables.definition import quote
 
 SLOTS: Final = 256
+LAST_ID: Final = 2**63 - 1
 _HIGHEST: Final = 2**62  # above this, ids are random or hashed, and the sequence would soon run out
 
 
@@ -53,7 +55,8 @@ def slot_of(membership: Membership, site: bytes) -> int:
 def largest_id(db: sqlite3.Connection, table: AppTable) -> int:
     """Return the id above which SQLite numbers the table's next row."""
     ((largest,),) = db.execute(f"SELECT max({quote(table.key[0].name)}) FROM {table.quoted}").fetchall()  # noqa: S608
-    sequence = db.execute("SELECT seq FROM sqlite_sequence WHERE name = ?", (table.name,)).fetchall()
+    sql = "SELECT seq FROM sqlite_sequence WHERE name = ?"
+    sequence = db.execute(sql, (table.name,)).fetchall() if has_table(db, "sqlite_sequence") else []
     return max(each for each in (0, largest, *(row[0] for row in sequence)) if type(each) is int)
 
 

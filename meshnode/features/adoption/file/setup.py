@@ -87,6 +87,14 @@ def install(
                 db.execute("UPDATE sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, table.name))
 
 
+def allow_random_ids(db: sqlite3.Connection, table: AppTable) -> None:
+    """Take AUTOINCREMENT back from a table that has the largest possible id, or every insert would fail."""
+    if AUTOINCREMENT in table.sql:
+        with _editing_schema(db):
+            sql = "UPDATE sqlite_master SET sql = replace(sql, ?, '') WHERE type = 'table' AND name = ?"
+            db.execute(sql, (AUTOINCREMENT, table.name))
+
+
 def create_own_tables(db: sqlite3.Connection, key_columns: int) -> None:
     """Create the node's tables if they are missing, with room for keys of this length."""
     for name in _OWN_TABLES:

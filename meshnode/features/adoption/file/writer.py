@@ -90,7 +90,7 @@ def _compile_error(db: sqlite3.Connection, table: str) -> str:
     """Return which function, collation or module the triggers on a table lack, or an empty string."""
     columns = [quote(name) for (name,) in db.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))]
     for sql in (
-        f"INSERT INTO main.{quote(table)} DEFAULT VALUES",
+        f"INSERT INTO main.{quote(table)} ({', '.join(columns)}) VALUES ({', '.join(['NULL'] * len(columns))})",  # noqa: S608
         f"UPDATE main.{quote(table)} SET {', '.join(f'{name} = NULL' for name in columns)}",  # noqa: S608
         f"DELETE FROM main.{quote(table)}",  # noqa: S608
     ):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
@@ -21,7 +21,6 @@ from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Reference
 from meshnode.model.tokens import plain_name, token_name
-from meshnode.store.log import watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows
@@ -106,10 +105,11 @@ def read_bindings(tx: Tx, file_no: int) -> dict[int, Binding]:
     return {no: msgspec.msgpack.decode(binding, type=Binding) for no, binding in found}
 
 
-def set_scan(tx: Tx, file_no: int, scan: Scan) -> None:
-    """Schedule a scan of all of a file's tables."""
+def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> None:
+    """Schedule a scan of all of a file's tables, or of one."""
     for no, binding in read_bindings(tx, file_no).items():
-        _save(tx, no, file_no, msgspec.structs.replace(binding, scan=scan))
+        if only in (None, no):
+            _save(tx, no, file_no, msgspec.structs.replace(binding, scan=scan))
 
 
 def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
@@ -132,9 +132,21 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
     if not table.rowid_key:
         return plain
     keyed = context.tables.entry(tx, schema, token_name(name))
-    used = {group.table_no for group in watermarks.read_all(tx)}
     preferred, other = (plain, keyed) if table.name in options.own_numbers else (keyed, plain)
-    return other if other.no in used and preferred.no not in used else preferred
+    return other if has_events(tx, other.no) and not has_events(tx, preferred.no) else preferred
+
+
+def has_events(tx: Tx, table_no: int | None) -> bool:
+    """Return whether any device has written to a replicated table."""
+    sql = "SELECT 1 FROM meshnode_rows WHERE table_no = ?1 UNION ALL SELECT 1 FROM meshnode_held WHERE table_no = ?1"
+    return tx.execute(sql, (table_no,)).fetchone() is not None
+
+
+def with_other_key_form(tx: Tx, tables: Iterable[BoundTable]) -> list[BoundTable]:
+    """Return the tables for which events are held under the key form that this file does not use."""
+    held = set(tx.execute("SELECT schema, name FROM meshnode_held JOIN meshnode_tables ON no = table_no"))
+    forms = ((each, plain_name(each.name) if each.token else token_name(each.name)) for each in tables)
+    return [table for table, other in forms if table.app.rowid_key and (table.schema, other) in held]
 
 
 def bind(
