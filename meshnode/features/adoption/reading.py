@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import count
-from typing import Final
+from itertools import count, islice
+from typing import Any, Final
 
 from meshnode.features.adoption.file import app_file, id_blocks
 from meshnode.features.adoption.file.app_file import FileRow
@@ -20,6 +20,7 @@ from meshnode.limits import MIB
 from meshnode.store.tables.adopted_files import Existing, FileState
 
 PAGE_ROWS: Final = 1024
+COUNTED_PER_MS: Final = 100  # limits how often a large table is counted, to a few percent of the time
 PAGE_BYTES: Final = 8 * MIB
 
 
@@ -35,7 +36,7 @@ class FileReader:
         session, db = self._session, self._db
         newest, after = app_file.last_note(db), (session.state.note or (0,))[0]
         scans = {table.no: scan for table in session.tables if (scan := session.bindings[table.no].scan)}
-        if newest == session.state.note and not scans:
+        if newest == session.state.note and not scans and not session.state.recount:
             return False
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         session.host.progress("reading", 0, rows)
@@ -43,6 +44,7 @@ class FileReader:
         if matched:
             session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched))
         noted = app_file.noted_tables(db, after)
+        recount = []
         for table in session.tables:
             if table.no in matched:
                 self._match(table)
@@ -51,11 +53,13 @@ class FileReader:
                 self._compare(table, app_file.noted_rows(db, table.app, after))
             if table.no in scans:
                 self._compare(table, app_file.all_rows(db, table.app))
-                self._find_missing(table)
+                self._put_back_missing(table)
+            elif self._may_have_lost_rows(table, after, noted) and not self._capture_replaced(table):
+                recount.append(table.no)
 
         def finish(workspace: Workspace, state: FileState) -> None:
             bindings.finish_scans(workspace.tx, session.file_no, scans)
-            state.note = newest
+            state.note, state.recount = newest, recount
             if matched:
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
 
@@ -71,14 +75,36 @@ class FileReader:
         if gone := [row for row in displaced if app_file.read_row(self._db, table.app, row.key) is None]:
             self._session.run(lambda workspace: Capture(workspace, table).read(gone))
 
-    def _find_missing(self, table: BoundTable) -> None:
-        """A row that vanished while the table had no triggers may have been lost by accident, so it is put back."""
-        run, after = self._session.run, b""
-        while page := run(lambda workspace: base_rows.page(workspace.tx, table.no, after, PAGE_ROWS)):  # noqa: B023
+    def _may_have_lost_rows(self, table: BoundTable, after: int, noted: set[int]) -> bool:
+        """Return whether REPLACE may have removed a row through a unique value that its successor no longer has."""
+        if table.no in self._session.state.recount:
+            return True
+        replaceable = len(table.app.uniques) > 1 and table.app.number in noted
+        return replaceable and app_file.has_repeated_notes(self._db, table.app, after)
+
+    def _capture_replaced(self, table: BoundTable) -> bool:
+        """Capture the deletion of rows that left no note. Return False if the table was counted too recently."""
+        session = self._session
+        if session.now_ms < session.next_count_ms.get(table.no, 0):
+            return False
+        rows = app_file.count_rows(self._db, table.app)
+        session.next_count_ms[table.no] = session.now_ms + (rows // COUNTED_PER_MS if rows > PAGE_ROWS else 0)
+        if rows < session.run(lambda workspace: base_rows.count_shown(workspace.tx, table.no)):
+            self._compare(table, (FileRow(values, None) for _, values in self._missing(table)))
+        return True
+
+    def _put_back_missing(self, table: BoundTable) -> None:
+        """A row that vanished while the table had no triggers may have been lost by accident."""
+        missing = (key for key, _ in self._missing(table))
+        while keys := list(islice(missing, PAGE_ROWS)):
+            self._session.run(lambda workspace: Capture(workspace, table).forget(keys))
+
+    def _missing(self, table: BoundTable) -> Iterator[tuple[bytes, tuple[Any, ...]]]:
+        """Yield the encoded key and the file's key of each shown base row that the file lacks."""
+        after = b""
+        while page := self._session.run(lambda workspace: base_rows.page(workspace.tx, table.no, after, PAGE_ROWS)):  # noqa: B023
             shown = ((key, table.app.key_of(base.view)) for key, base in page if not base.hidden)
-            missing = [key for key, values in shown if app_file.read_row(self._db, table.app, values) is None]
-            if missing:
-                run(lambda workspace: Capture(workspace, table).forget(missing))  # noqa: B023
+            yield from (each for each in shown if app_file.read_row(self._db, table.app, each[1]) is None)
             after = page[-1][0]
 
     def _match(self, table: BoundTable) -> None:

@@ -58,6 +58,7 @@ class Session:
         self.now_ms = 0
         self.has_deferred = False
         self.schema_version = -1
+        self.next_count_ms: dict[int, int] = {}  # when each table may be counted again
 
     @property
     def numbered(self) -> list[BoundTable]:

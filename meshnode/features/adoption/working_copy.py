@@ -106,7 +106,7 @@ class WorkingCopy:
         plan = self._check_out(db, force=overflowed or self._notes_are_due())
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
-        waits = plan.delayed or plan.awaits_repair or session.has_deferred
+        waits = plan.delayed or plan.awaits_repair or session.has_deferred or bool(session.state.recount)
         return Step(plan.more, AWAITS_CHANGESET if plan.delayed else "", waits)
 
     # --- Capture

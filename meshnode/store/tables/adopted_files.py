@@ -62,6 +62,7 @@ class FileState(msgspec.Struct, kw_only=True):
     awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
     modified_ms: int = 0  # when the existing rows were last written, at the latest
     pristine: bool = False  # the file had never been adopted when its rows were found
+    recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
     released: bool = False
     problem: str = ""  # why the file is paused

@@ -97,6 +97,17 @@ def test_a_row_that_replace_removes_through_a_unique_column_is_deleted(tmp_path)
     assert signed(device, "REPLACE INTO t VALUES ('new', 1)") == [("new", {"a": 1}), ("old", None)]
 
 
+@pytest.mark.parametrize("others", [0, 2000])
+def test_a_replaced_row_is_deleted_although_its_successor_has_changed_again(others, tmp_path):
+    rows = f"{numbers(others + 2)} INSERT INTO t SELECT i, i FROM n"
+    device = alone(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, a UNIQUE)", rows)
+    for victim in (1, 2):
+        signed(device, f"REPLACE INTO t VALUES ('new', {victim})", "DELETE FROM t WHERE id = 'new'")
+    device.time.now_ms += 1000
+    device.settle()
+    assert device.signed(others + 2) == [("t", "1", None), ("t", "2", None)]
+
+
 def test_existing_rows_are_signed_once_despite_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr("meshnode.features.adoption.sync.signing.PAGE_ROWS", 100)
     (device,) = devices(tmp_path, 1)

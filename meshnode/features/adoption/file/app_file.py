@@ -133,6 +133,13 @@ def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:
     return {number for (number,) in db.execute("SELECT DISTINCT tbl FROM meshnode_notes WHERE seq > ?", (after,))}
 
 
+def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int) -> bool:
+    """Return whether a row was written more than once since this note, so that capture missed a version of it."""
+    key = ", ".join(f"k{at}" for at in range(len(table.key)))
+    sql = f"SELECT 1 FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} HAVING count(*) > 1 LIMIT 1"  # noqa: S608
+    return bool(db.execute(sql, (after, table.number)).fetchall())
+
+
 def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[FileRow]:
     """Yield each row that has notes after this one, once, in the order of their first notes."""
     key = ", ".join(f"k{at}" for at in range(len(table.key)))

@@ -18,6 +18,7 @@ from meshnode.store.tables.definition import Column, quote
 Values: TypeAlias = dict[str, Any]
 """A row's values, by column."""
 
+KEY_CLAIMS: Final = b"\x00"
 _CLAIM_BYTES: Final = 48  # a longer claim is hashed
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
@@ -33,15 +34,17 @@ class Unique:
     is_key: bool = False
 
     @cached_property
-    def _number(self) -> int:
-        return 0 if self.is_key else zlib.crc32(repr((self.terms, self.collations, self.condition)).encode())
+    def prefix(self) -> bytes:
+        """The start of each of this index's claims."""
+        definition = repr((self.terms, self.collations, self.condition)).encode()
+        return KEY_CLAIMS if self.is_key else b"\x01" + zlib.crc32(definition).to_bytes(4, "big")
 
     def claim(self, values: Sequence[Any]) -> bytes | None:
         """Return bytes that are equal for two rows exactly if this index forbids both, or None if a value is null."""
         if None in values:
             return None
-        claim = _encode([self._number, *map(_comparable, values, self.collations)])
-        return claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim)
+        claim = _encode([*map(_comparable, values, self.collations)])
+        return self.prefix + (claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim))
 
 
 @dataclass(frozen=True)

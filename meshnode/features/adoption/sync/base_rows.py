@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.features.adoption.file.tables import Values
+from meshnode.features.adoption.file.tables import KEY_CLAIMS, Values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.tables.pending_rows import RowId
 
@@ -166,6 +166,12 @@ def holder(tx: Tx, table_no: int, claim: bytes | None) -> tuple[bytes, BaseRow] 
 def _linking(base: BaseRow) -> tuple[object, ...]:
     """Return the fields that `_links` reads."""
     return base.claims, base.parents, base.hidden, base.rival
+
+
+def count_shown(tx: Tx, table_no: int) -> int:
+    """Count the rows that a file shows of a table."""
+    sql = "SELECT count(*) FROM meshnode_claims WHERE table_no = ? AND claim BETWEEN ? AND ? AND role = ?"
+    return int(tx.execute(sql, (table_no, KEY_CLAIMS, KEY_CLAIMS + b"\xff" * 64, Role.HOLDER.value)).fetchone()[0])
 
 
 def _links(row: RowId, base: BaseRow | None) -> Iterator[tuple[int, bytes, int]]:
