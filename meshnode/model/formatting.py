@@ -24,7 +24,8 @@ def key_text(key: Any) -> str:
     """Format a row key as `id="n1"`. Anything but a mapping is formatted as a single value."""
     if not isinstance(key, Mapping):
         return value_text(key)[:KEY_CHARACTERS]
-    return ", ".join(f"{name}={value_text(value)}" for name, value in key.items())[:KEY_CHARACTERS]
+    shown = (f"{name}={value_text(value)}" for name, value in key.items() if not is_internal(str(name)))
+    return ", ".join(shown)[:KEY_CHARACTERS]
 
 
 def quoted(named: object) -> str:

@@ -117,7 +117,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if active is None and context.mesh_id in (store_mesh, stamp and stamp.mesh_id):
             state.existing, state.awaits_peer = Existing.COPY, True
         elif active is None and known is not None:
-            state.existing = Existing.RELEASED
+            state.existing, state.released_ms = Existing.RELEASED, known.state.released_ms
         state.existing, state.local = request.existing or state.existing, local
         numbered = [table for table in tables if entries[table.name].name != plain_name(entries[table.name].name)]
         return Proposal(
@@ -162,7 +162,7 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
             if binding.name not in file.options.created:
                 names.append(context.tables.numbered(tx, no).text)
             bindings.unbind(context, tx, no, unregister=binding.name not in file.options.created)
-        adopted_files.save(tx, file.path, file.options, FileState(released=True))
+        adopted_files.save(tx, file.path, file.options, FileState(released=True, released_ms=context.env.wall_ms()))
         return sorted(names)
 
     options = FileOptions() if file is None else file.options
@@ -212,15 +212,12 @@ def _select(
         elif fold(name) in schema.LEDGERS:
             local[name] = schema.LEDGER
     tables, reasons = schema.describe(db, {*names, *request.tables} - local.keys(), options.references)
-    if refused := [
-        f"table {name!r}: {reason}" for name, reason in reasons.items() if name in request.tables or not tables
-    ]:
+    local.update(reasons)
+    if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in request.tables or not tables]:
         raise RegistrationError("nothing was adopted; " + "; ".join(refused))
     if not tables:
-        raise NotFoundError(
-            "the file has no tables to adopt" + "".join(f"; {name}: {why}" for name, why in local.items())
-        )
-    return tables, dict(sorted({**local, **reasons}.items()))
+        raise NotFoundError("the file has no tables to adopt")
+    return tables, dict(sorted(local.items()))
 
 
 def _check_references(tables: Sequence[AppTable], references: Mapping[str, str]) -> None:

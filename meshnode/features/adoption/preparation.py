@@ -66,7 +66,7 @@ class Preparation:
         if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db, numbered):
             self._prepared, self._raised = (catalog, session.options), False
             return
-        new_stamp = Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else 0)
+        new_stamp = Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else session.state.released_ms)
         self._install(db, catalog, numbered, None if expected else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
@@ -130,7 +130,7 @@ class Preparation:
             state.existing, state.pristine = Existing.COPY, not setup.has_traces(catalog)
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
-            state.modified_ms = 0
+            state.modified_ms = state.released_ms = 0
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
         state.position, state.note = session.next_position(workspace, known), None
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)

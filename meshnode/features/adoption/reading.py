@@ -39,7 +39,8 @@ class FileReader:
         if newest == session.state.note and not scans and not session.state.recount:
             return False
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
-        session.host.progress("reading", 0, rows)
+        if scans:
+            session.host.progress("reading", 0, rows)
         matched = [no for no, scan in scans.items() if scan is Scan.MATCH]
         if matched:
             session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched))
@@ -64,7 +65,8 @@ class FileReader:
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
 
         session.update(finish)
-        session.host.progress("signing", 0, rows)
+        if scans:
+            session.host.progress("signing", 0, rows)
         return True
 
     def _compare(self, table: BoundTable, rows: Iterable[FileRow]) -> None:

@@ -65,6 +65,7 @@ class FileState(msgspec.Struct, kw_only=True):
     recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
     released: bool = False
+    released_ms: int = 0
     problem: str = ""  # why the file is paused
     local: dict[str, str] = {}  # tables that do not sync, with reasons
 

@@ -139,6 +139,16 @@ def test_a_row_inserted_into_a_restored_file_gets_another_id_if_its_own_is_taken
     assert a.conflicts() == []
 
 
+def test_a_write_to_a_restored_file_keeps_the_value_that_the_file_never_saw(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key="TEXT"))
+    backup = a.back_up()
+    for name in ("before", "after"):
+        a.put_back(backup)
+        a.do(f"INSERT INTO p VALUES (1, '{name}', 0)")
+        assert agreed([a, b], "SELECT name FROM p") == [(name,)]
+    assert [each.detail.second.value for each in a.conflicts()] == ["before"]
+
+
 def test_a_backup_from_before_adoption_is_adopted_again(tmp_path):
     a, b = devices(tmp_path)
     for device in (a, b):

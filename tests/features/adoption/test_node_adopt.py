@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
+import json
 import sqlite3
 import subprocess
 import threading
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,9 +17,8 @@ from support.nodes import PATIENCE_S, Process, free_port, linked, loopback, unti
 from support.verbs import call, done
 
 from meshnode import Home, Node, join
-from meshnode.errors import RegistrationError
-from meshnode.features.adoption import service as adoption_service
-from meshnode.store.sqlite.database import Database
+from meshnode.errors import RegistrationError, StoreError
+from meshnode.features.adoption.follower import LoopHost
 
 pytestmark = pytest.mark.needs("sqlite3")
 
@@ -54,7 +52,6 @@ async def adopted_pair(folder: Path, ports: list[int], there: str = "") -> tuple
     shell(apps[0], there)
     for home, app in zip(homes, apps, strict=True):
         await asyncio.to_thread(done, home, "adopt", str(app))
-        assert not (home / "meshnode.db").exists()
     return homes, apps
 
 
@@ -88,9 +85,9 @@ async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:
         for reader in readers:
             assert reader.execute("SELECT title FROM notes WHERE id = 'n2'").fetchall() == [("Bread",)]
             reader.close()
-        quiet = [rows(app, "SELECT max(position) FROM meshnode_log") for app in apps]
+        quiet = [rows(home / "meshnode.db", "SELECT max(position) FROM meshnode_log") for home in homes]
         await asyncio.sleep(0.2)  # an echo would be on its way by now
-        assert [rows(app, "SELECT max(position) FROM meshnode_log") for app in apps] == quiet
+        assert [rows(home / "meshnode.db", "SELECT max(position) FROM meshnode_log") for home in homes] == quiet
     assert shell(apps[0], "PRAGMA user_version; PRAGMA application_id; PRAGMA integrity_check") == "7\n99\nok\n"
     shown = shell(apps[0], "SELECT * FROM notes; SELECT * FROM tags")
     await asyncio.to_thread(done, homes[0], "release")
@@ -160,26 +157,127 @@ async def test_killing_nodes_during_writes_loses_nothing(tmp_path: Path) -> None
     one, two = (rows(app, "SELECT * FROM notes ORDER BY id") for app in apps)
     assert one == two
     assert all(title == f"title of {key}" for key, title, _ in one)
-    assert [rows(app, "SELECT count(*) FROM meshnode_log") for app in apps] == [[(total,)], [(total,)]]
+    assert [rows(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") for home in homes] == [
+        [(total,)],
+        [(total,)],
+    ]
 
 
-@pytest.mark.parametrize("tables", [(), ("--table", "people")], ids=["all", "named"])
-def test_adopt_lists_every_problem_and_advises_no_sql(tables: tuple[str, ...], tmp_path: Path) -> None:
+def test_a_dry_run_lists_what_would_sync_and_change(tmp_path: Path) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
-    shell(
-        app,
-        "CREATE TABLE people (id TEXT COLLATE NOCASE PRIMARY KEY, mail TEXT UNIQUE); CREATE INDEX m ON people (mail)",
-    )
-    shell(app, "CREATE TABLE log (line TEXT); INSERT INTO people VALUES ('a', 'x'); INSERT INTO log VALUES ('l')")
+    shell(app, "CREATE TABLE people (id INTEGER PRIMARY KEY, mail TEXT UNIQUE); CREATE TABLE log (line TEXT)")
     before = app.read_bytes()
-    refused = call(home, "adopt", str(app), *tables)
-    told = [line for line in refused.err.splitlines() if line.startswith("- ")]
-    assert (refused.code, len(told)) == (2, 2 if tables else 3)
-    assert app.read_bytes() == before
-    assert "column 'id' of table 'people' has the collation NOCASE" in refused.err
-    assert "column 'mail' of table 'people' is UNIQUE" in refused.err
-    assert "CREATE TABLE" not in refused.err
+    view = json.loads(done(home, "adopt", str(app), "--dry-run", "--output", "json").out)
+    assert (view["tables"], list(view["local"]), view["backup"]) == (["people"], ["log"], "")
+    assert {"switch to WAL mode", "add AUTOINCREMENT to people"} < set(view["changes"])
+    refused = call(home, "adopt", str(app), "--table", "log", "--table", "people")
+    assert (refused.code, "table 'log': it has no primary key" in refused.err) == (2, True)
+    assert (app.read_bytes(), json.loads(done(home, "status", "--output", "json").out)["files"]) == (before, [])
+    backup = json.loads(done(home, "adopt", str(app), "--output", "json").out)["backup"]
+    assert "meshnode" not in shell(Path(backup), ".schema") != ""
+    assert "table log stays local" in done(home, "status").out
+
+
+async def test_a_running_node_adopts_two_files_and_shows_its_own_tables_in_the_first(tmp_path: Path) -> None:
+    home, apps = tmp_path / "n", [tmp_path / "one.db", tmp_path / "two.db"]
+    for app in apps:
+        shell(app, f"CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, '{app.stem}')")
+    schema = shell(apps[0], ".schema")
+
+    async def run(*words: str) -> Any:
+        return await asyncio.to_thread(call, home, *words, "--output", "json")
+
+    await run("init")
+    async with Process.on_loopback(home, free_port()):
+        assert (await run("adopt", str(apps[0]))).code == 0
+        assert "--schema" in (await run("adopt", str(apps[1]))).err
+        assert json.loads((await run("adopt", str(apps[1]), "--schema", "two")).out)["tables"] == ["two.t"]
+        assert json.loads((await run("get", "two.t", "id:=1")).out) == {"id": 1, "v": "two"}
+        await run("table", "add", "own", "--key", "id:TEXT")
+        await run("put", "own", "id=o")
+        await run("put", "t", "id:=1", "v=put")
+        await run("rm", "two.t", "id:=1")
+        assert (shell(apps[0], "SELECT * FROM t, own"), shell(apps[1], "SELECT * FROM t")) == ("1|put|o\n", "")
+        assert "several databases" in (await run("release")).err
+        assert json.loads((await run("release", str(apps[0]))).out)["tables"] == ["t"]
+        assert (shell(apps[0], ".schema"), json.loads((await run("get", "own", "id=o")).out)) == (schema, {"id": "o"})
+
+
+async def test_hidden_rows_are_listed_and_resolved_like_other_conflicts(tmp_path: Path) -> None:
+    ports, apps = [free_port(), free_port()], [tmp_path / "a.db", tmp_path / "b.db"]
+    async with Node(tmp_path / "a", config=loopback(port=ports[0], name="a")) as a:
+        await join(tmp_path / "b", (await a.invite()).invite, name="b")
+        async with Node(tmp_path / "b", config=loopback(ports[0], port=ports[1], name="b")) as b:
+
+            async def synced(sql: str) -> Any:
+                for node in (a, b, a, b):
+                    await node.wait_synced()
+                assert rows(apps[0], sql) == rows(apps[1], sql)
+                return rows(apps[0], sql)
+
+            async def apart(*scripts: str) -> None:
+                await b.set_online(False)
+                for node, app, script in zip((a, b), apps, scripts, strict=True):
+                    shell(app, script)
+                    await node.query("SELECT 1")
+                await b.set_online(True)
+
+            for node, app in zip((a, b), apps, strict=True):
+                shell(app, "CREATE TABLE t (id INTEGER PRIMARY KEY, name UNIQUE, v)")
+                await node.adopt_file(app)
+            await apart("INSERT INTO t VALUES (NULL, 'x', 'of a')", "INSERT INTO t VALUES (NULL, 'x', 'of b')")
+            assert await synced("SELECT v FROM t") == [("of a",)]
+            (hidden,) = await b.conflicts("t")
+            assert (hidden.kind, hidden.shown, list(hidden.key), hidden.ours.value["v"]) == (
+                "unique",
+                "theirs",
+                ["id"],
+                "of b",
+            )
+            assert (await b.status()).conflicts.certain == 1
+            assert (await b.resolve_conflict(hidden.id[:8], prefer="b")).status == "resolved"
+            assert (await synced("SELECT v FROM t"), await b.conflicts()) == ([("of b",)], [])
+            await a.acknowledge_conflict((await a.conflicts())[0].id)
+            await apart("UPDATE t SET v = 'edited'", "DELETE FROM t")
+            assert await synced("SELECT v FROM t") == [("of a",)]
+            (lost,) = await a.conflicts()
+            await a.resolve_conflict(lost.id, prefer="a")
+            shell(apps[0], "UPDATE t SET name = 'y'")
+            assert await synced("SELECT name, v FROM t ORDER BY 1") == [("x", "edited"), ("y", "of a")]
+
+
+async def test_wait_says_why_a_file_is_not_current(tmp_path: Path) -> None:
+    app = tmp_path / "app.db"
+    shell(app, SCHEMA)
+    async with Node(tmp_path / "n", config=loopback()) as node:
+        await node.adopt_file(app)
+        app.rename(tmp_path / "moved.db")
+        result = await node.wait(timeout_s=0)
+        assert (result.complete, f"there is no database {app}" in result.reason, app.exists()) == (False, True, False)
+        assert (await node.status()).files[0].problem in result.reason
+        (tmp_path / "moved.db").rename(app)
+        assert (await node.wait(timeout_s=PATIENCE_S)).complete
+    shell(app, "INSERT INTO notes VALUES ('n1', 'Milk', 0)")
+    stopped = await asyncio.to_thread(call, tmp_path / "n", "wait", "--timeout", "0")
+    assert (stopped.code, "not signed yet" in stopped.err) == (2, True)
+
+
+def test_forget_erases_a_row_from_the_file_and_the_store(tmp_path: Path) -> None:
+    home, app = tmp_path / "n", tmp_path / "app.db"
+    done(home, "init")
+    shell(app, "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE)")
+    done(home, "adopt", str(app))
+    shell(app, "INSERT INTO t VALUES (1, 'first secret'), (2, 'kept')")
+    done(home, "put", "t", "id:=1", "v=second secret")
+    done(home, "forget", "t", "id:=1")
+    assert shell(app, "SELECT v FROM t") == "kept\n"
+    assert [
+        each
+        for each in tmp_path.rglob("*")
+        if each.is_file() and b"t secret" in each.read_bytes().replace(b"d secret", b"t secret")
+    ] == []
+    done(home, "forget", "t", "id:=1", "--undo")
 
 
 async def test_an_embedded_node_adopts_tables_in_its_database(tmp_path: Path) -> None:
@@ -221,20 +319,6 @@ def test_tables_and_triggers_of_the_application_stay_whatever_their_names(tmp_pa
     assert shell(app, ".schema") == before
 
 
-@pytest.mark.parametrize("name", ["meshnode_log", "meshnode_meta", "MESHNODE_SITES"])
-def test_a_reserved_table_name_is_reported(name: str, tmp_path: Path) -> None:
-    home, app = tmp_path / "n", tmp_path / "app.db"
-    done(home, "init", "--name", "desk")
-    shell(app, SCHEMA + f"CREATE TABLE {name} (x); INSERT INTO {name} VALUES (1)")
-    refused = call(home, "adopt", str(app))
-    assert refused.code != 0
-    assert name in refused.err
-    assert (
-        shell(app, f"SELECT x FROM {name}; SELECT count(*) FROM sqlite_master WHERE name LIKE 'meshnode%'") == "1\n1\n"
-    )
-    assert done(home, "status").code == 0
-
-
 @pytest.mark.parametrize(
     ("sql", "told"),
     [
@@ -242,11 +326,10 @@ def test_a_reserved_table_name_is_reported(name: str, tmp_path: Path) -> None:
         (b'CREATE TABLE t (id TEXT PRIMARY KEY, "\xe9")', "not UTF-8"),
         (b'CREATE TABLE t ("\xe9" TEXT PRIMARY KEY)', "not UTF-8"),
         (b"CREATE TABLE t (id TEXT PRIMARY KEY, a DEFAULT '\xe9')", "not UTF-8"),
-        (b'CREATE TABLE t (id TEXT PRIMARY KEY, a); CREATE UNIQUE INDEX "\xe9" ON t (a)', "UNIQUE"),
-        (b'CREATE TABLE t (id TEXT PRIMARY KEY, a UNIQUE); CREATE INDEX "\xe9" ON t (a)', "UNIQUE"),
-        (b"CREATE TABLE t (id INTEGER PRIMARY KEY /* \xe9 */)", "bare INTEGER"),
+        (b'CREATE TABLE t (id TEXT PRIMARY KEY, a); CREATE UNIQUE INDEX "\xe9" ON t (a)', "not UTF-8"),
+        (b"CREATE TABLE t (id INTEGER PRIMARY KEY /* \xe9 */)", "not UTF-8"),
     ],
-    ids=["table", "column", "key", "default", "index", "other-index", "comment"],
+    ids=["table", "column", "key", "default", "index", "comment"],
 )
 def test_a_non_utf8_schema_gives_a_clear_error(sql: bytes, told: str, tmp_path: Path) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
@@ -261,13 +344,13 @@ def test_a_non_utf8_schema_gives_a_clear_error(sql: bytes, told: str, tmp_path: 
 
 STOPS = {
     "adopt": (
-        "table_transfer.copy_tables",
-        "Home.change_setting",
-        "_remove_leftover",
-        "Engine.adopt_tables",
-        "Engine.follow_schema",
+        "lifecycle.back_up",
+        "sync.bindings.bind",
+        "file.setup.install",
+        "sync.bindings.finish_scans",
+        "sync.signing.sign",
     ),
-    "release": ("table_transfer.copy_tables", "Home.change_setting", "_take_out", "table_transfer.drop_node_tables"),
+    "release": ("sync.bindings.unbind", "file.setup.uninstall", "file.setup.restore_journal_mode"),
 }
 
 
@@ -299,48 +382,35 @@ def test_an_interrupted_adopt_resumes(stop: str, tmp_path: Path, monkeypatch: py
     stopped(monkeypatch, stop, home, "adopt", str(app), "--table", "notes")
     done(home, "put", "own", "id=o2")
     done(home, "adopt", str(app), "--table", "notes")
-    assert not (home / "meshnode.db").exists()
-    assert shell(app, "SELECT count(*) FROM own; SELECT count(*) FROM meshnode_log") == "2\n3\n"
+    assert shell(app, "SELECT count(*) FROM own") == "2\n"
+    assert rows(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") == [(3,)]
     done(home, "check")
 
 
-async def test_adopt_reports_progress(tmp_path: Path) -> None:
-    app, told = tmp_path / "app.db", list[tuple[int, int]]()
-    shell(app, SCHEMA)
-    with closing(sqlite3.connect(app)) as connection:
-        connection.executemany("INSERT INTO notes (id) VALUES (?)", [(f"n{number}",) for number in range(300)])
-        connection.execute("INSERT INTO tags VALUES ('n1', 'a')")
-        connection.commit()
-    await asyncio.to_thread(done, tmp_path / "n", "init")
-    view = await adoption_service.adopt(Home.load(tmp_path / "n"), app, tell=lambda *each: told.append(each))
-    assert view.signed == 301
-    assert (told[0], told[-1], told) == ((0, 301), (301, 301), sorted(told))
-    assert len(told) > 3
+async def test_adoption_reports_progress_and_lets_the_application_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, seen = tmp_path / "app.db", []
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
+    shell(app, f"{SCHEMA} INSERT INTO notes {numbers} SELECT i, 'old', 0 FROM n")
+    monkeypatch.setattr("meshnode.features.adoption.reading.PAGE_ROWS", 100)
+    monkeypatch.setattr("meshnode.features.adoption.sync.signing.PAGE_ROWS", 100)
+    loop, report = asyncio.get_running_loop(), LoopHost.progress
+    async with Node(tmp_path / "n", config=loopback()) as node:
 
+        def observe(host: LoopHost, *progress: Any) -> None:
+            report(host, *progress)
+            (file,) = asyncio.run_coroutine_threadsafe(node.adopted_files(), loop).result()
+            seen.append((file.phase, file.done, file.total))
+            if seen[-1] in (("reading", 100, 300), ("signing", 100, 300)):
+                with closing(sqlite3.connect(app, timeout=0)) as connection, connection:
+                    connection.execute("INSERT INTO tags VALUES (?, '')", (file.phase,))
 
-def test_the_application_can_write_during_signing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    home, app, slept = tmp_path / "n", tmp_path / "app.db", list[float]()
-    done(home, "init", "--name", "desk")
-    shell(app, SCHEMA)
-    with closing(sqlite3.connect(app)) as connection:
-        connection.executemany("INSERT INTO notes (id) VALUES (?)", [(f"n{number}",) for number in range(300)])
-        connection.commit()
-    seconds = itertools.count()
-    monkeypatch.setattr(
-        adoption_service, "time", SimpleNamespace(monotonic=lambda: next(seconds) * 0.02, sleep=slept.append)
-    )
-    durable = list[int]()
-
-    def commit_durably(database: Database) -> None:
-        usual(database)
-        durable.extend(database._connection.execute("PRAGMA synchronous").fetchone())
-
-    usual = Database.commit_durably
-    monkeypatch.setattr(Database, "commit_durably", commit_durably)
-    done(home, "adopt", str(app))
-    assert len([each for each in slept if each > 0]) >= 3  # between the transactions, each of at most 128 rows
-    assert durable == [2]  # FULL
-    assert rows(app, "SELECT count(*), (SELECT count(*) FROM meshnode_captured) FROM meshnode_log") == [(300, 0)]
+        monkeypatch.setattr(LoopHost, "progress", observe)
+        view = await node.adopt_file(app)
+        monkeypatch.undo()
+    assert (view.signed, seen[0][0]) == (302, "copying")
+    assert {(phase, done, 300) for phase in ("reading", "signing") for done in (0, 100, 200, 300)} <= set(seen)
 
 
 def test_an_encrypted_database_is_rejected(tmp_path: Path) -> None:
@@ -363,11 +433,11 @@ def stopped(monkeypatch: pytest.MonkeyPatch, name: str, *arguments: Any) -> None
     """Run a command that crashes at the given step."""
 
     def die(*_arguments: Any, **_named: Any) -> None:
-        raise KeyboardInterrupt
+        raise StoreError("killed")
 
     with monkeypatch.context() as patch:
-        patch.setattr(f"meshnode.features.adoption.service.{name}", die)
-        assert call(*arguments).code == 130
+        patch.setattr(f"meshnode.features.adoption.{name}", die)
+        assert call(*arguments).code == 1
 
 
 def test_readopting_finds_changes_made_while_released(tmp_path: Path) -> None:

@@ -58,7 +58,8 @@ class Schema:
 class Workload:
     def __init__(self, random, schema, *, foreign_keys):
         self.random, self.schema, self.foreign_keys = random, schema, foreign_keys
-        self.inserted, self.deleted, self.count = set(), set(), 0
+        self.inserted, self.count = {}, 0
+        self.deleted = set()  # tags, and text keys, which name the same row on every device
 
     def transaction(self, device):
         with device.app(foreign_keys=self.foreign_keys) as db:
@@ -72,11 +73,14 @@ class Workload:
             except sqlite3.IntegrityError:
                 db.execute("ROLLBACK")
             after = self.tags(db)
-        self.inserted |= after - before
-        self.deleted |= before - after
+        self.inserted.update(after)
+        self.deleted |= before.keys() - after.keys()
+        self.deleted |= {row for row in before.values() if isinstance(row[1], str)} - set(after.values())
 
     def tags(self, db):
-        return {tag for table in self.schema.tables for (tag,) in db.execute(f"SELECT tag FROM {table}")} - {None}
+        """Return the table and id of each tagged row, by tag."""
+        rows = ((table, row) for table in self.schema.tables for row in db.execute(f"SELECT tag, id FROM {table}"))
+        return {tag: (table, key) for table, (tag, key) in rows if tag is not None}
 
     def statement(self, db):
         random, at = self.random, self.random.randrange(len(self.schema.keys))
@@ -174,7 +178,8 @@ def check(members, schema, workload):
         ]
     )
     with members[0].app() as db:
-        missing = workload.inserted - workload.deleted - workload.tags(db)
+        shown = workload.tags(db)
+    missing = {tag for tag, row in workload.inserted.items() if workload.deleted.isdisjoint((tag, row))} - shown.keys()
     assert {tag for tag in missing if tag not in listed} == set()
 
 

@@ -88,7 +88,8 @@ class Matcher:
                 if written_ms(stored.newest([name])) <= had_ms and not _has_had(events, name, base.view.get(name))
             ]
             unproven = [name for name in base.unsigned.unproven if name not in written]
-            values = {**base.values, **{name: stored.values.get(name) for name in written}}
+            seen = [name for name in written if written_ms(stored.newest([name])) <= self._synced_ms]
+            values = {**base.values, **{name: stored.values.get(name) for name in seen}}  # others become conflicts
             kept = {**base.kept, **{name: base.own.get(name) for name in written}}
             after = replace(base, values=values, kept=kept, unsigned=Unsigned(Action.FOUND, written, unproven))
             base_rows.replace(tx, (table.no, key), base, after)
