@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meshnode.errors import BusyError, MeshError, StoreError
-from meshnode.features.adoption.file import app_file, id_blocks, writer
+from meshnode.features.adoption.file import app_file, id_blocks, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.reading import FileReader
@@ -81,6 +81,15 @@ class WorkingCopy:
             self.session.record_problem(step.problem)
         return step
 
+    def has_file_changed(self) -> bool:
+        """Return whether the file differs from what the last round saw. Unlike a round, this does not use the store."""
+        try:
+            with app_file.open_file(self._path) as db, app_file.transaction(db):
+                self.session.verify(db)
+                return app_file.last_note(db) != self.session.state.note
+        except (FileChangedError, MeshError):
+            return True
+
     def _step(self, db: sqlite3.Connection) -> Step:
         session = self.session
         self._preparation.run(db, self._sign_all)
@@ -97,7 +106,7 @@ class WorkingCopy:
         plan = self._check_out(db, force=overflowed or self._notes_are_due())
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
-        waits = plan.delayed or plan.awaits_repair or session.has_deferred
+        waits = plan.delayed or plan.awaits_repair or session.has_deferred or bool(session.state.recount)
         return Step(plan.more, AWAITS_CHANGESET if plan.delayed else "", waits)
 
     # --- Capture
@@ -184,6 +193,8 @@ class WorkingCopy:
             raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
         for table in session.numbered:
             id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
+            if largest[table.no] == id_blocks.LAST_ID:
+                setup.allow_random_ids(db, table.app)
         db.execute("DELETE FROM meshnode_notes")
         app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
         return True
