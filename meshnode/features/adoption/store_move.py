@@ -43,15 +43,20 @@ def move_store_out(home: Home) -> None:
         )
     names = chain([DATABASE, "store.db"], (f"store-{number}.db" for number in count(2)))
     name = next(name for name in names if _is_free(home.path / name, old, setting))
-    for leftover in database_files(home.path / name):
+    _build_store(old, home.path / name, setting)
+    home.change_setting("database", "" if name == DATABASE else name)
+
+
+def _build_store(old: Path, new: Path, setting: str) -> None:
+    for leftover in database_files(new):
         leftover.unlink(missing_ok=True)
-    create_private(home.path / name)
+    create_private(new)
     with closing(DatabaseFile(old).writer()) as source, source.transaction() as tx:
         migrations.migrate(tx)
     with (
         closing(DatabaseFile(old).reader()) as reader,
         reader.snapshot() as source_tx,
-        closing(DatabaseFile(home.path / name).writer()) as target,
+        closing(DatabaseFile(new).writer()) as target,
         target.transaction() as tx,
     ):
         _copy_store(source_tx, tx)
@@ -59,7 +64,6 @@ def move_store_out(home: Home) -> None:
         for table in tables:
             _copy_signed_rows(source_tx, tx, table)
         _record_file(source_tx, tx, setting, tables)
-    home.change_setting("database", "" if name == DATABASE else name)
 
 
 def _is_free(path: Path, old: Path, setting: str) -> bool:

@@ -27,7 +27,7 @@ from meshnode.features.backup.restored_database import resume_from_backup
 from meshnode.features.backup.snapshots import check_adopted_copies, check_snapshot
 from meshnode.features.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_path
 from meshnode.home.config import Config
-from meshnode.home.database_file import database_of, open_input, read_adopted_files
+from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_adopted_files
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import INCARNATION_BYTES, Home
 from meshnode.home.passphrase import Passphrase, Unseal
@@ -69,12 +69,13 @@ def restore(
             keys = secret if archive.kind == EXPORT else home.passphrase
             staged = Home(scratch, passphrase=keys, encrypt=home.encrypt)
             key, setting = unpack(staged, archive, path, progress)
-            events = _check(staged, key, progress)
+            store = database_of(staged, key)  # before its setting changes
+            events = _check(staged, store, progress)
             chosen = str(database_path(database) or "")
             # A dry run shows what the command must do to succeed.
             replacing = force or (dry_run and bool(files_in_the_way(home, ())))
-            placement = place(staged, database_of(staged, key), home, setting, chosen, force=replacing)
-            _resume(staged, key, archive.manifest.created_ms)
+            placement = place(staged, store, home, setting, chosen, force=replacing)
+            _resume(staged, store, key, archive.manifest.created_ms)
             replaced = files_in_the_way(home, placement.moves.values())
             kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
             return RestoreView(
@@ -127,17 +128,16 @@ def _staging_folder(home: Path, *, dry_run: bool) -> Path:
     return Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder
 
 
-def _check(staged: Home, key: SiteKey, progress: Progress) -> int:
+def _check(staged: Home, file: DatabaseFile, progress: Progress) -> int:
     """Check the unpacked databases, and return the store's event count."""
-    file = database_of(staged, key)
     _, events = check_snapshot(file, progress)
     check_adopted_copies(filter(Path.exists, (unpacked_path(staged, each) for each in read_adopted_files(file))))
     return events
 
 
-def _resume(staged: Home, key: SiteKey, created_ms: int) -> None:
+def _resume(staged: Home, file: DatabaseFile, key: SiteKey, created_ms: int) -> None:
     """Prepare the store to continue as the device."""
-    file, incarnation = database_of(staged, key), secrets.token_bytes(INCARNATION_BYTES)
+    incarnation = secrets.token_bytes(INCARNATION_BYTES)
     with closing(file.writer()) as database:
         resume_from_backup(database, environment(file), key, incarnation, created_ms)
         database.empty_wal()  # only the main file is moved

@@ -83,7 +83,7 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
         tables = _old_tables(context, tx) if adopted_files.has_old_adoption(tx) else []
         for table in tables:
             tx.execute(
-                f"CREATE TEMP TABLE meshnode_kept_{table.no} AS SELECT {_columns(table)} FROM main.{table.quoted}"  # noqa: S608
+                f"CREATE TEMP TABLE meshnode_kept_{table.no} AS SELECT {_columns(table)} FROM {table.quoted}"  # noqa: S608
                 f" WHERE {_is_queued(table)}"
             )
     yield
@@ -91,10 +91,10 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
         for table in tables:
             kept, key = f"temp.meshnode_kept_{table.no}", ", ".join(quote(column.name) for column in table.key)
             tx.execute(
-                f"DELETE FROM main.{table.quoted} WHERE {_is_queued(table, 'gone')}"  # noqa: S608
+                f"DELETE FROM {table.quoted} WHERE {_is_queued(table, 'gone')}"  # noqa: S608
                 f" OR ({key}) IN (SELECT {key} FROM {kept})"
             )
-            sql = f"INSERT OR REPLACE INTO main.{table.quoted} ({_columns(table)}) SELECT * FROM {kept}"  # noqa: S608
+            sql = f"INSERT OR REPLACE INTO {table.quoted} ({_columns(table)}) SELECT * FROM {kept}"  # noqa: S608
             tx.execute(sql)
             tx.execute(f"DROP TABLE {kept}")
 

@@ -10,6 +10,7 @@ from contextlib import closing
 
 import pytest
 from support.command import run_code
+from support.damage import query
 from support.nodes import TABLE, free_port, loopback, pair_of_homes, until
 from support.verbs import call, done
 
@@ -29,7 +30,7 @@ from meshnode import (
 )
 from meshnode.codec.digest import blake3_256
 from meshnode.features.identity.transfer import export_device
-from meshnode.home.database_file import is_encrypted
+from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.key_file import is_protected
 from meshnode.home.output_file import OutputFile
 from meshnode.runtime import storage
@@ -300,21 +301,27 @@ def test_an_adopted_database_returns_to_its_place(app, new, file):
     backup(file, new)
     sql(app, "INSERT INTO t VALUES ('later', '')")
     other = new.with_name("other")
-    with pytest.raises(UsageError, match=r"app\.db already exists.*--database"):
-        restore(file, other)
+    taken = new.with_name("taken.db")
+    taken.write_text("unrelated")
+    with pytest.raises(UsageError, match=r"taken\.db already exists.*--database"):
+        restore(file, other, database=taken)
     assert not other.exists()
+    assert restore(file, other).unchanged == [str(app)]
+    assert sql(app, "SELECT count(*) FROM t") == [(2,)]
+    shutil.rmtree(other)
     with closing(sqlite3.connect(app)) as connection:
         connection.execute("SELECT * FROM t").fetchall()
         with pytest.raises(BusyError, match="close it"):
             restore(file, new, force=True)
     kept_home, _ = restore(file, new, force=True).kept
     assert sql(app, "SELECT id FROM t") == [("first",)]
-    assert sql(Home(kept_home).database_path, "SELECT count(*) FROM t") == [(2,)]
+    assert query(kept_home, "SELECT count(*) FROM t") == [(2,)]
     shutil.rmtree(app.parent)
     with pytest.raises(UsageError, match="--database"):
         restore(file, other)
-    restore(file, other, database=new.with_name("elsewhere.db"))
-    assert (Home(other).database_path.name, ids(other)) == ("elsewhere.db", ["first"])
+    elsewhere = new.with_name("elsewhere.db")
+    restore(file, other, database=elsewhere)
+    assert (adopted_paths(Home(other)), ids(other)) == ([elsewhere], ["first"])
 
 
 async def test_sql_writes_caught_unsigned_do_not_beat_later_edits(app, new, file):

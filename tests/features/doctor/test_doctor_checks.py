@@ -98,7 +98,7 @@ GOOD: dict[str, tuple[Judge, Any]] = {
     "membership": (mesh.evaluate_membership, MEMBERS),
     "a mesh of one": (mesh.evaluate_membership, mesh.MembershipFacts((OWN,))),
     "schema": (rows.evaluate_schema, TABLES),
-    "adopted": (adopted.evaluate_adopted, adopted.AdoptedFacts(2, waiting=5, running=True)),
+    "adopted": (adopted.evaluate_adopted, adopted.AdoptedFacts(2, running=True)),
     "nothing adopted": (adopted.evaluate_adopted, adopted.AdoptedFacts()),
     "held": (rows.evaluate_held, TABLES),
     "withheld": (rows.evaluate_withheld, TABLES),
@@ -122,9 +122,7 @@ def files(*given: home.FileFacts) -> home.HomeFacts:
 
 
 BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected text
-    "lost triggers": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, ("notes",)), "warn", "notes"),
-    "unsigned writes": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, waiting=3), "warn", "3 SQL writes"),
-    "rows to compare": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, scanning=1), "warn", "1 table"),
+    "a file that is not current": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, {"a.db": "why"}), "warn", "a.db"),
     "no home": (home.evaluate_home, replace(HOME, folder=None), "fail", "meshnode init"),
     "a closed home": (home.evaluate_home, replace(HOME, folder=None, error="Permission denied"), "fail", "as the user"),
     "a file for a home": (home.evaluate_home, replace(HOME, is_folder=False), "fail", "not a folder"),

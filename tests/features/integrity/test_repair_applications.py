@@ -7,10 +7,12 @@ import sys
 from contextlib import closing
 
 import pytest
+from support.adopted_homes import select
 from support.damage import execute, overwrite, pages_of, query
+from support.nodes import free_port
 from support.verbs import call, done
 
-from meshnode import open_database
+from meshnode import BlockingNode, open_database
 
 APPLICATION = """
 PRAGMA user_version = 7; PRAGMA application_id = -5;
@@ -51,7 +53,7 @@ def adopted(tmp_path, pragmas=""):
 @pytest.mark.parametrize(("size", "vacuum"), [(4096, 0), (1024, 1)])
 @pytest.mark.parametrize(
     ("name", "kind"),
-    [("sqlite_schema", "internal"), ("audit", "internal"), ("by_label", "leaf"), ("items", "leaf")],
+    [("audit", "internal"), ("by_label", "leaf"), ("items", "leaf")],
 )
 def test_an_adopted_database_comes_back_whole(tmp_path, name, kind, size, vacuum):
     home, db = adopted(tmp_path, f"PRAGMA page_size = {size}; PRAGMA auto_vacuum = {vacuum};")
@@ -60,9 +62,25 @@ def test_an_adopted_database_comes_back_whole(tmp_path, name, kind, size, vacuum
     overwrite(db, pages_of(db, name, kind)[0], bytes(size))
     done(home, "check", "--repair")
     assert [query(home, sql) for sql in CONTENT] == before
-    assert query(home, "SELECT count(*) FROM meshnode_log") == [(152,)]
+    assert select(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") == [(152,)]
     execute(db, "INSERT INTO items VALUES ('new', '')")
-    assert query(home, "SELECT k0 FROM meshnode_captured") == [("new",)]
+    assert query(home, "SELECT k0 FROM meshnode_notes ORDER BY seq DESC LIMIT 1") == [("new",)]
+
+
+def test_a_file_without_readable_definitions_is_left_unchanged(tmp_path):
+    home, db = adopted(tmp_path)
+    overwrite(db, 1)
+    damaged = db.read_bytes()
+    assert "the file is damaged" in call(home, "check").out
+    assert "replace it with a backup" in call(home, "check", "--repair").err
+    assert db.read_bytes() == damaged
+
+
+def test_an_interrupted_rebuild_of_an_adopted_file_is_finished(tmp_path):
+    home, db = adopted(tmp_path)
+    db.rename(f"{db}.rebuilt")
+    done(home, "check", "--repair")
+    assert query(home, "SELECT count(*) FROM audit") == [(145,)]
 
 
 def test_lost_rows_of_an_unreplicated_table_are_reported(tmp_path):
@@ -77,7 +95,7 @@ def test_a_table_with_the_applications_collation_is_never_dropped(tmp_path):
     with closing(sqlite3.connect(db)) as connection:
         connection.create_collation("mine", lambda _a, _b: 0)
         connection.execute("CREATE TABLE sorted (x COLLATE mine)")
-    overwrite(db, pages_of(db, "meshnode_log", "leaf")[0])
+    overwrite(db, pages_of(db, "by_label", "leaf")[0])
     damaged = db.read_bytes()
     assert "cannot recreate table 'sorted'" in call(home, "check", "--repair").err
     assert db.read_bytes() == damaged
@@ -85,7 +103,7 @@ def test_a_table_with_the_applications_collation_is_never_dropped(tmp_path):
 
 def test_a_file_that_the_application_has_open_is_not_replaced(tmp_path):
     home, db = adopted(tmp_path)
-    overwrite(db, pages_of(db, "meshnode_log", "leaf")[0])
+    overwrite(db, pages_of(db, "by_label", "leaf")[0])
     script = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.execute('PRAGMA user_version'); input('open')"
     with subprocess.Popen([sys.executable, "-c", script, db], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as app:
         assert app.stdout.read(4) == b"open"
@@ -116,7 +134,11 @@ def test_an_encrypted_database_stays_encrypted(tmp_path, page, monkeypatch):
 @pytest.mark.parametrize("size", [1024, 4096, 16384])
 @pytest.mark.parametrize("name", ["sqlite_schema", "by_label"])
 def test_the_page_size_of_a_large_database_is_detected(tmp_path, size, name):
-    home, db = adopted(tmp_path, f"PRAGMA page_size = {size};")
+    home, db = tmp_path / "home", tmp_path / "app.db"
+    execute(db, f"PRAGMA page_size = {size};{APPLICATION}")
+    with BlockingNode.open(home, database=db, listen="127.0.0.1", port=free_port(), mdns_enabled=False) as node:
+        node.add_table("notes", {"id": "TEXT"}, {})
+        node.table("notes").upsert(*({"id": str(number)} for number in range(150)))
     execute(
         db,
         "CREATE TABLE big AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1700)"

@@ -1,0 +1,117 @@
+"""`check` covers adopted files, and `check --repair` rebuilds the store of a home that has them."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support.adopted_homes import add_peer, adopted_home, conflicts, labels, select, sign, sync
+from support.damage import execute, overwrite, pages_of
+from support.nodes import loopback
+from support.verbs import call, done
+
+from meshnode import Node
+
+
+def differences(home):
+    return [each["what"] for each in call(home, "check", "--output", "json").json["differences"]]
+
+
+def bypass_capture(app, script):
+    execute(app, f"{script}; DELETE FROM meshnode_notes")
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("DELETE FROM items", "not signed yet"),
+        ("ALTER TABLE items ADD COLUMN more", "not scanned yet"),
+        ("DROP TRIGGER {trigger}", "lost its capture triggers"),
+        ("DELETE FROM meshnode_position", "not compared with the mesh yet"),
+    ],
+)
+def test_a_stopped_node_reports_a_file_that_is_not_current(tmp_path, script, expected):
+    home, app = adopted_home(tmp_path)
+    assert differences(home) == []
+    execute(app, script.format(trigger=select(app, "SELECT name FROM sqlite_master WHERE type = 'trigger'")[0][0]))
+    assert [expected in each for each in differences(home)] == [True]
+    assert expected in call(home, "doctor", "adopted").out
+    done(home, "check", "--repair")
+
+
+async def test_a_running_node_reports_only_lasting_problems(tmp_path):
+    app = tmp_path / "app.db"
+    execute(app, "CREATE TABLE items (id INTEGER PRIMARY KEY, label TEXT)")
+    async with Node(tmp_path / "home", config=loopback()) as node:
+        await node.adopt_file(app)
+        with closing(sqlite3.connect(app, isolation_level=None)) as connection:
+            for number in range(10):
+                connection.execute("REPLACE INTO items VALUES (?, ?)", (number % 3, number))
+                assert (await node.check()).differences == []
+        app.unlink()
+        assert ["there is no database" in each.what for each in (await node.check()).differences] == [True]
+
+
+def test_rows_that_differ_from_their_base_are_reconciled(tmp_path):
+    home, app = adopted_home(tmp_path)
+    execute(app, "INSERT INTO items (label) VALUES ('second')")
+    done(home, "put", "items", "id:=1", "done:=1")  # a checkout, which clears the notes
+    bypass_capture(
+        app, "UPDATE items SET label = 'odd' WHERE id = 1; UPDATE items SET id = 5, label = 'x' WHERE id > 1"
+    )
+    assert [each.split(",")[0] for each in differences(home)] == [
+        "column 'label' changed",
+        "it is missing",
+        "1 of them appeared",
+    ]
+    done(home, "check", "--repair")
+    assert (labels(app), "odd" in str(conflicts(home))) == (["first", "second", "x"], True)
+
+
+@pytest.mark.parametrize("table", ["meshnode_log", "meshnode_base", "meshnode_files", "sqlite_schema", None])
+def test_a_rebuilt_store_keeps_its_files_and_their_conflicts(tmp_path, table):
+    home, app = adopted_home(tmp_path)
+    store, released = home / "meshnode.db", tmp_path / "released.db"
+    execute(released, "CREATE TABLE old (id TEXT PRIMARY KEY)")
+    for command in ("adopt", "release"):
+        done(home, command, str(released))
+    bypass_capture(app, "UPDATE items SET label = 'only in a conflict'")
+    done(home, "check", "--repair")
+    [before] = conflicts(home)
+    execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
+    overwrite(store, pages_of(store, table, "leaf")[0]) if table else store.unlink()
+    assert "rebuilt" in done(home, "check", "--repair").err
+    assert [each["id"] for each in conflicts(home)] == ([before["id"]] if table else [])
+    assert [each["database"] for each in done(home, "status", "--output", "json").json["files"]] == [str(app)]
+    assert [row["label"] for row in done(home, "rows", "items", "--output", "json").json] == ["first", "unsigned"]
+    assert select(app, "SELECT name FROM sqlite_master WHERE type = 'table' AND name LIKE '%items%'") == [("items",)]
+    assert labels(app) == ["first", "unsigned"]
+
+
+@pytest.mark.parametrize("column", ["base SET row", "file_tables SET binding", "files SET state"])
+def test_unreadable_adoption_state_is_rebuilt(tmp_path, column):
+    home, app = adopted_home(tmp_path)
+    execute(home / "meshnode.db", f"UPDATE meshnode_{column} = x'c1'")
+    assert call(home, "check").code == 1
+    assert "rebuilt" in done(home, "check", "--repair").err
+    assert labels(app) == ["first"]
+
+
+@pytest.mark.slow
+def test_a_file_does_not_undo_newer_edits_after_its_store_is_lost(tmp_path):
+    home, app = adopted_home(tmp_path)
+    peer, theirs = add_peer(home)
+    execute(theirs, "UPDATE items SET label = 'newest'")
+    sign(peer)
+    execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
+    (home / "meshnode.db").unlink()
+    assert "caught up" in call(home, "check", "--repair").out
+    sync(home, peer)
+    assert labels(app) == labels(theirs) == ["newest", "unsigned"]
+
+
+def test_doctor_warns_of_the_wal_reset_bug_once_a_file_is_adopted(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshnode.features.doctor.software._reset_safely", lambda _version: False)
+    home, app = adopted_home(tmp_path)
+    assert "can corrupt" in call(home, "doctor", "versions").out
+    done(home, "release", str(app))
+    assert "can corrupt" not in call(home, "doctor", "versions").out
