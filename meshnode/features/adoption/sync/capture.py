@@ -10,6 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from meshnode.codec import cbor
+from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.app_file import FileRow, Note
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.sync import base_rows, limits
@@ -66,7 +68,9 @@ class Capture:
         workspace, table = self._workspace, self._table
         key = mesh_key(workspace, table, values)
         if table.token is not None and table.token not in key:
-            key[table.token] = birth_token(note.inserted_ms or note.written_ms, workspace.context.env.random_bytes(4))
+            # Not random, so that a store restored from a backup gives the same insert the same token again.
+            digest = blake3_256(workspace.context.site + cbor.encode(key))
+            key[table.token] = birth_token(note.inserted_ms or note.written_ms, digest[:4])
         row = (table.no, table.encode_key(key))
         before = base_rows.get(self._tx, row)
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
