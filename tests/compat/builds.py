@@ -62,8 +62,8 @@ def sql(database, statement):
         return connection.execute(statement).fetchall()
 
 
-def until(condition):
-    deadline = time.monotonic() + TIMEOUT_S
+def until(condition, timeout_s=TIMEOUT_S):
+    deadline = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.1)

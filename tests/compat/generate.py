@@ -9,8 +9,10 @@ Each archive holds homes, and in `expected.json` what the build that wrote them 
 
 import json
 import re
+import sqlite3
 import tarfile
 import tempfile
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -19,6 +21,25 @@ from compat.builds import DATA, FORMATS, PASSPHRASE, RELEASE, Device, checkout, 
 ENCRYPTED_FORMATS = (4, 6)  # not every format, because encrypted databases do not compress
 NOTES = ("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEXT", "--column", "n:INTEGER")
 LATER = ("table", "add", "later", "--key", "id:TEXT")
+APP_SCHEMA = """
+CREATE TABLE items (id TEXT PRIMARY KEY NOT NULL, label TEXT, done INTEGER);
+CREATE TABLE pairs (a INTEGER NOT NULL, b TEXT NOT NULL, label TEXT, PRIMARY KEY (a, b));
+CREATE TABLE numbered (id INTEGER PRIMARY KEY, label TEXT);
+CREATE TABLE drafts (text TEXT);
+"""
+APP_ROWS = """
+INSERT INTO items VALUES ('kept', 'old', 0), ('edited', 'old', 0), ('deleted', 'old', 0);
+INSERT INTO pairs VALUES (1, 'edited', 'old'), (1, 'deleted', 'old');
+INSERT INTO numbered VALUES (1, 'old'), (2, 'old');
+INSERT INTO drafts VALUES ('local');
+"""
+UNSIGNED_WRITES = """
+INSERT INTO items VALUES ('new', 'new', 0); UPDATE items SET done = NULL WHERE id = 'edited';
+DELETE FROM items WHERE id = 'deleted';
+UPDATE pairs SET label = 'new' WHERE b = 'edited'; DELETE FROM pairs WHERE b = 'deleted';
+INSERT INTO numbered VALUES (3, 'new'); UPDATE numbered SET label = 'new' WHERE id = 1;
+DELETE FROM numbered WHERE id = 2;
+"""
 ATTACH = """
 import asyncio, dataclasses, sys, meshnode
 
@@ -74,13 +95,45 @@ def write_vault(vault):
 
 
 def adopt(device):
-    database, config = device.home / "app.db", device.home / "config.toml"
+    database = device.home / "app.db"
     sql(database, "CREATE TABLE items (id TEXT PRIMARY KEY, value)")
     sql(database, "INSERT INTO items VALUES ('signed', x'00ff')")
     device.run("adopt", database)
     sql(database, "INSERT INTO items VALUES ('unsigned', 0.1)")
-    # A relative path lets the home be unpacked anywhere.
+    use_relative_path(device)
+
+
+def use_relative_path(device):
+    """Let the home be unpacked anywhere."""
+    config = device.home / "config.toml"
     config.write_text(re.sub(r"(?m)^database = .*", 'database = "app.db"', config.read_text()))
+
+
+def write_adopted(folder, build):
+    """Write two synced members with adopted files and a table of `table add`. `desk` has unsigned writes too."""
+    desk, laptop = Device(folder / "desk", build), Device(folder / "laptop", build)
+
+    def execute(device, script):
+        with closing(sqlite3.connect(device.home / "app.db")) as connection:
+            connection.executescript(script)
+
+    def adopt_tables(device, script):
+        device.run("table", "add", "notes", "--key", "id:TEXT")
+        execute(device, script)
+        tables = (f"--table={name}" for name in ("items", "pairs", "numbered"))
+        device.run("adopt", device.home / "app.db", *tables, "--own-numbers")
+        use_relative_path(device)
+
+    desk.run("init", "--name", "desk")
+    adopt_tables(desk, APP_SCHEMA + APP_ROWS)
+    desk.run("put", "notes", "id=added")
+    with desk.running() as address:
+        laptop.run("join", desk.json("invite")["invite"], "--yes", "--name", "laptop")
+        adopt_tables(laptop, APP_SCHEMA)
+        with laptop.running(address):
+            until(lambda: desk.json("digest") == laptop.json("digest"))
+    execute(desk, UNSIGNED_WRITES)
+    return {}
 
 
 def write_files(folder, build):
@@ -121,6 +174,8 @@ def main():
     archive(f"files-{RELEASE}", RELEASE, write_files)
     for number, commit in FORMATS.items():
         archive(f"format-{number}", commit, partial(write_mesh, number=number))
+    for commit in (FORMATS[5], RELEASE):
+        archive(f"adopted-{commit}", commit, write_adopted)
     snapshot = DATA / f"surface-{RELEASE}.json"
     if not snapshot.exists():
         with tempfile.TemporaryDirectory() as scratch:
