@@ -78,7 +78,13 @@ class Preparation:
             return True
         if not session.host.caught_up():
             return False
-        session.update(lambda _workspace, state: setattr(state, "awaits_peer", False))
+
+        def job(_workspace: Workspace, state: FileState) -> None:
+            state.awaits_peer = False
+            if state.existing is Existing.CURRENT:  # the store has moved on while the file waited
+                state.existing = Existing.COPY
+
+        session.update(job)
         raise FileChangedError  # the mesh may have turned out to use another key form
 
     def _follow_store(self, workspace: Workspace, present: set[str]) -> list[str]:

@@ -157,7 +157,10 @@ class AdoptionService:
     async def start(self) -> None:
         """Sign what was written while the node was stopped, before the clock observes a peer's events."""
         await self._refresh()
-        await self.flush(0 if self._runtime.running else math.inf)
+        # A file that the store has just left has no base yet, so a peer's edits would look like its own writes.
+        files = await self._runtime.storage.read(adopted_files.read_all)
+        just_moved = any(file.state.existing is Existing.CURRENT for file in files)
+        await self.flush(0 if self._runtime.running and not just_moved else math.inf)
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
