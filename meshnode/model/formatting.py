@@ -7,6 +7,8 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from meshnode.model.tokens import is_internal
+
 _FIRST_MS: Final = -62_135_596_800_000  # start of the year 1
 _LAST_MS: Final = 253_402_300_799_999  # end of the year 9999
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
