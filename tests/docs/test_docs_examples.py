@@ -172,8 +172,9 @@ async def test_nearby_pairing_shows_the_same_digits_on_both_devices(desk, lap):
 async def test_adopting_and_releasing(desk):
     adopt, release = blocks("docs/adopting.md", "console")
     await desk.console(adopt.replace("$ meshnode up &\n", ""))  # without a node, the captured write stays pending
-    state = "SELECT done, (SELECT count(*) FROM meshnode_captured), (SELECT count(*) FROM meshnode_log) FROM tasks"
-    assert await desk.run("sqlite3", "app.db", state) == "1|1|1\n"
+    state = "SELECT done, (SELECT count(*) FROM meshnode_notes) FROM tasks"
+    assert await desk.run("sqlite3", "app.db", state) == "1|1\n"
+    assert '"events":1,' in await desk.run("meshnode", "status", "--output", "json")
     await desk.console(release)
     assert (await desk.run("sqlite3", "app.db", ".tables")).split() == ["tasks"]
 
