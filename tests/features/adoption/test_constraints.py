@@ -60,6 +60,14 @@ def test_a_row_that_lost_its_unique_value_comes_back_with_its_children(tmp_path)
     assert kinds(a) == kinds(b) == []
 
 
+def test_a_row_does_not_displace_its_own_parent(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, up REFERENCES t)"
+    a, b = adopted(tmp_path, schema, "INSERT INTO t VALUES ('parent', 'old', NULL)")
+    a.do("INSERT INTO t VALUES ('child', 'x', 'parent')")
+    b.do("UPDATE t SET name = 'x'")
+    assert agreed([a, b], "SELECT id FROM t") == [("parent",)]
+
+
 def test_equal_rows_act_as_one(tmp_path):
     a, b = adopted(tmp_path, TAGS)
     add_tagged_note(a, "A")

@@ -93,11 +93,11 @@ class Visibility:
         losers: dict[bytes, BaseRow] = {}
         if new is not None and new.hidden not in _UNFIT and new.unsigned is None:
             new, losers = self._place(row, new)
+        self._save(row, base, new)
         for key, loser in losers.items():
             self.before.setdefault((row[0], key), loser)
             self._save((row[0], key), loser, replace(loser, hidden=Hidden.UNIQUE, rival=row[1]))
             self._waiting[row[0], key] = None
-        self._save(row, base, new)
 
     def _place(self, row: RowId, base: BaseRow) -> tuple[BaseRow, dict[bytes, BaseRow]]:
         """Return the row as shown or hidden, and the shown rows that must make way for it."""
@@ -219,6 +219,8 @@ def _outranks(table: BoundTable, one: tuple[bytes, BaseRow], other: tuple[bytes,
     (key, row), (other_key, other_row) = one, other
     if row.unsigned is not None:
         return True
+    if (is_parent := _is_parent(table, row, other_row)) != _is_parent(table, other_row, row):
+        return is_parent  # the child could not be shown without it
     if table.token is not None and row.claims[0] == other_row.claims[0]:
         return (row.revived, row.values[table.token], key) < (
             other_row.revived,
@@ -226,6 +228,13 @@ def _outranks(table: BoundTable, one: tuple[bytes, BaseRow], other: tuple[bytes,
             other_key,
         )
     return (row.order, key) < (other_row.order, other_key)
+
+
+def _is_parent(table: BoundTable, row: BaseRow, child: BaseRow) -> bool:
+    wanted = (
+        each.target.claim(each.wanted(child.own)) for each in table.app.references if each.parent == table.app.name
+    )
+    return any(claim in row.claims and claim not in child.claims for claim in wanted)
 
 
 def _reason(table: BoundTable, winner: BaseRow, loser: BaseRow) -> Hidden:
