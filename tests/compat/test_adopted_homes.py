@@ -134,6 +134,13 @@ def test_a_kill_after_any_step_of_the_move_loses_nothing(desk, step):
     assert_upgraded(desk, EXPECTED | {"numbered": [(1, "old")]})
 
 
+def test_an_unsigned_update_is_signed_if_the_rows_events_have_left_the_log(desk):
+    execute(desk / "app.db", "DELETE FROM meshnode_log")
+    done(desk, "put", "notes", "id=added")
+    signed = done(desk, "events", "--table", "pairs", "--output", "json").json
+    assert (len(signed), content(desk / "meshnode.db")["pairs"]) == (2, EXPECTED["pairs"])
+
+
 def test_the_move_leaves_another_database_in_the_home_alone(desk):
     execute(desk / "meshnode.db", "CREATE TABLE mine AS SELECT 1")
     done(desk, "put", "notes", "id=added")

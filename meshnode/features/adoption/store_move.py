@@ -21,6 +21,8 @@ from meshnode.home.database_file import DatabaseFile, create_private, is_encrypt
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.output_file import database_files
+from meshnode.merge.rows import RowState
+from meshnode.model.hlc import Hlc, hlc_of_rank
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite import meta, migrations
@@ -60,9 +62,11 @@ def _build_store(old: Path, new: Path, setting: str) -> None:
         target.transaction() as tx,
     ):
         _copy_store(source_tx, tx)
-        tables = [table for _, table in queries.registered_tables(source_tx) if isinstance(table, ReplicatedTable)]
-        for table in tables:
-            _copy_signed_rows(source_tx, tx, table)
+        tables = []
+        for entry, table in queries.registered_tables(source_tx):
+            if isinstance(table, ReplicatedTable):
+                _copy_signed_rows(source_tx, tx, table, entry.horizon)
+                tables.append(table)
         _record_file(source_tx, tx, setting, tables)
 
 
@@ -115,8 +119,12 @@ def _copy_store(source: Tx, tx: Tx) -> None:
                 tx.executemany(f"INSERT INTO {name} VALUES ({', '.join('?' * len(rows.description))})", rows)  # noqa: S608
 
 
-def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable) -> None:
-    """Copy a table as its events describe it. The file's values stand in for events that have left the log."""
+def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) -> None:
+    """Copy a table as its events describe it.
+
+    The file's values stand in for events that have left the log, unless the row has unsigned writes. Those would then
+    look signed already.
+    """
     key_names, sites = [column.name for column in table.key], SiteNumbers()
     create_store_table(
         tx,
@@ -128,19 +136,26 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable) -> None:
     where = " AND ".join(f"{quote(name)} = ?" for name in key_names)
     select = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {where}"  # noqa: S608
     insert = f"INSERT INTO {table.quoted} ({', '.join(map(quote, names))}) VALUES ({', '.join('?' * len(names))})"  # noqa: S608
-    after = b""
+    unsigned, after = _unsigned_keys(source, table), b""
     while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
         for key_bytes, state, withheld in page:
             key = queries.key_of(key_bytes)
             if state.exists and withheld is None and table.resolves(key):
-                in_file = dict(
-                    zip(names, source.execute(select, [key[name] for name in key_names]).fetchone() or (), strict=False)
-                )
-                values = (
-                    {name: in_file.get(name) for name in state.columns} | lookup_values(tx, sites, state.columns) | key
-                )
+                values, key_values = lookup_values(tx, sites, state.columns) | key, tuple(key[n] for n in key_names)
+                if key_values not in unsigned:
+                    found = zip(names, source.execute(select, key_values).fetchone() or (), strict=False)
+                    values = {name: value for name, value in found if name in state.columns} | values
+                else:  # a lost event that is fetched again fills its cell only if the cell has no clock
+                    known = {n: rank for n, rank in state.columns.items() if n in values or hlc_of_rank(rank) < horizon}
+                    packed = RowState(state.tombstone, state.upsert, known).pack()
+                    row_states.save(tx, [(table.no, key_bytes, packed, None)])
                 tx.execute(insert, [values.get(name) for name in names])
         after = page[-1][0]
+
+
+def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[tuple[object, ...]]:
+    found = source.execute("SELECT * FROM meshnode_captured WHERE table_no = ?", (table.no,))
+    return {tuple(key[: len(table.key)]) for _seq, _table_no, _gone, *key in found}
 
 
 def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:
