@@ -52,7 +52,7 @@ def unpack(
     The database goes into the home whatever that setting says, and so do the adopted files. `in_place` makes the node
     use them there. After an error the home has no node, keys or rows.
     """
-    if (home.path / _ADOPTED).exists() and not home.unfinished_path.exists():
+    if (home.path / _ADOPTED).exists():  # it may hold the only copy of an application's data
         raise UsageError(f"{home.path / _ADOPTED} already exists: move it away, or choose another --home")
     home.begin(IMPORT)
     if home.database_path.parent != home.path and home.database_path.exists():

@@ -102,6 +102,10 @@ def test_an_export_moves_the_adopted_files_into_the_new_home(tmp_path, file):
     execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
     assert export_device(Home(home), file, "secret").adopted == [str(app)]
     new.mkdir(mode=0o700)
+    (new / "adopted").mkdir()
+    with pytest.raises(UsageError, match="adopted already exists"):
+        import_device(Home(new, passphrase="secret"), file)
+    (new / "adopted").rmdir()
     with pytest.raises(UsageError, match="cannot be encrypted"):
         import_device(Home(new, passphrase="secret", encrypt=True), file)
     [moved] = import_device(Home(new, passphrase="secret"), file).adopted
