@@ -1,0 +1,1 @@
+"""A Django app with foreign keys and a many-to-many relation."""
