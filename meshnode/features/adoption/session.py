@@ -155,6 +155,6 @@ class Session:
         if names:
             raise QuestionError(
                 f"two different rows of table {table.app.name!r} have the same id, and {', '.join(names)} may refer to "
-                f"it: run `meshnode adopt` again with `--reference {names[0]}={table.app.name}` if it does, or with "
-                f"`--reference {names[0]}=` if it does not"
+                f"it: run `meshnode adopt` again with `--reference {names[0]}=TABLE` for each such column, where "
+                "TABLE is the table whose ids it holds, or is empty if there is none"
             )

@@ -35,6 +35,7 @@ LEDGERS: Final = frozenset(
 NOT_CHOSEN: Final = "it was left out at adoption"
 LEDGER: Final = "it records which migrations ran on this device"
 _SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
+_ID_SUFFIX: Final = re.compile(r"(_[iI]|[a-z]I)[dD]\Z")
 _COLLATIONS: Final = ("BINARY", "NOCASE", "RTRIM")
 _NUMERIC: Final = (Affinity.INTEGER, Affinity.NUMERIC)
 
@@ -73,10 +74,10 @@ def describe(
 def suspected_references(
     tables: Collection[AppTable], parent: AppTable, hints: Mapping[str, str]
 ) -> list[tuple[AppTable, str]]:
-    """Return the columns that are named as if they held `parent`'s ids, but are not declared to."""
-    word = _letters(parent.name.rpartition("_")[2])
-    stems = {_letters(parent.name), word, word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word)}
-    endings = tuple(stem + "id" for stem in stems if stem)
+    """Return the columns that are named as if they held `parent`'s ids, but are not declared to.
+
+    An id column whose name fits no table, such as `entity_id`, may hold the ids of any.
+    """
 
     def is_suspect(table: AppTable, column: Column) -> bool:
         name = _letters(column.name)
@@ -84,11 +85,20 @@ def suspected_references(
             return False
         if f"{table.name}.{column.name}" in hints or any(column.name in each.columns for each in table.references):
             return False
-        numeric = column.affinity in (*_NUMERIC, Affinity.BLOB)
-        own_parent = table is parent and name in ("parent", "parentid")
-        return numeric and (own_parent or name in stems or name.endswith(endings) or name == parent.name[0] + "id")
+        if column.affinity not in (*_NUMERIC, Affinity.BLOB):
+            return False
+        if _is_named_after(name, parent) or (table is parent and name in ("parent", "parentid")):
+            return True
+        is_id = bool(_ID_SUFFIX.search(column.name)) and [column.name] != list(table.key_names)
+        return is_id and not any(_is_named_after(name, each) for each in tables)
 
     return [(t, column.name) for t in tables for column in (*t.key, *t.columns.values()) if is_suspect(t, column)]
+
+
+def _is_named_after(name: str, table: AppTable) -> bool:
+    word = _letters(table.name.rpartition("_")[2])
+    stems = {_letters(table.name), word, word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word)}
+    return name in stems or name.endswith(tuple(stem + "id" for stem in stems if stem)) or name == table.name[:1] + "id"
 
 
 def _letters(name: str) -> str:
