@@ -8,14 +8,13 @@ import asyncio
 import shutil
 import sqlite3
 import subprocess
-import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from meshnode import Node, join
+from meshnode import Node
 
-TABLE = "CREATE TABLE tasks (id TEXT PRIMARY KEY, title TEXT, done INTEGER NOT NULL DEFAULT 0)"
+TABLE = "CREATE TABLE tasks (id INTEGER PRIMARY KEY, title TEXT UNIQUE, done INTEGER NOT NULL DEFAULT 0)"
 
 
 def by_python(database: Path, *statements: str) -> list[tuple[object, ...]]:
@@ -35,36 +34,31 @@ def by_shell(database: Path, sql: str) -> None:
         by_python(database, sql)
 
 
-def meshnode(home: Path, *arguments: str) -> None:
-    """Run a meshnode command."""
-    subprocess.run(
-        [sys.executable, "-m", "meshnode", "--home", home, *arguments], check=True, stdout=subprocess.DEVNULL
-    )
-
-
 async def main(folder: Path) -> None:
     desk, lap = folder / "desk.db", folder / "lap.db"
     for database in (desk, lap):
         database.touch(0o600)
-    by_python(desk, TABLE, "INSERT INTO tasks (id, title) VALUES ('t1', 'Milk'), ('t2', 'Bread')")
+    by_python(desk, TABLE, "INSERT INTO tasks (title) VALUES ('Milk'), ('Bread')")
     by_python(lap, TABLE)
 
-    async with Node(folder / "desk") as node:  # create a mesh and add the second device
-        invite = await node.invite()
-        await join(folder / "lap", invite.invite, name="lap")
-    for home, database in ((folder / "desk", desk), (folder / "lap", lap)):
-        await asyncio.to_thread(meshnode, home, "adopt", str(database))
+    async with Node.open(folder / "desk", name="desk", listen="127.0.0.1", mdns_enabled=False) as at_desk:
+        await at_desk.adopt_file(desk)
+        invite = (await at_desk.invite()).invite
+        async with Node.open(
+            folder / "lap", name="lap", invite=invite, listen="127.0.0.1", mdns_enabled=False
+        ) as at_lap:
+            await at_lap.adopt_file(lap)
+            await at_lap.wait_synced()
 
-    async with Node(folder / "desk") as at_desk, Node(folder / "lap") as at_lap:
-        await at_lap.until("SELECT id FROM tasks", when=lambda tasks: len(tasks) == 2)
-        by_shell(lap, "UPDATE tasks SET done = 1 WHERE id = 't1'")
-        await at_desk.until("SELECT id FROM tasks WHERE id = 't1' AND done")
-        by_python(desk, "DELETE FROM tasks WHERE id = 't2'")
-        await at_lap.until("SELECT id FROM tasks", when=lambda tasks: tasks == [{"id": "t1"}])
-        print("both devices have", by_python(lap, "SELECT * FROM tasks"))
+            by_shell(lap, "UPDATE tasks SET done = 1 WHERE title = 'Milk'")
+            by_python(desk, "DELETE FROM tasks WHERE title = 'Bread'")
+            for node in (at_desk, at_lap, at_desk):  # each call also brings that node's own file up to date
+                await node.wait_synced()
+            print("on the desk:", by_python(desk, "SELECT * FROM tasks"))
+            print("on the laptop:", by_python(lap, "SELECT * FROM tasks"))
 
-    await asyncio.to_thread(meshnode, folder / "desk", "release")  # an ordinary database again
-    print("left on the desk:", by_python(desk, "SELECT name FROM sqlite_master WHERE type = 'table'"))
+        await at_desk.release_file(desk)  # an ordinary database again
+    print("left on the desk:", by_python(desk, "SELECT name FROM sqlite_master WHERE name NOT LIKE 'sqlite%'"))
 
 
 if __name__ == "__main__":

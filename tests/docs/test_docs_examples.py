@@ -39,7 +39,9 @@ robot: resolved to short, conflicts left: 0
 equal: True
 """,
 }
-INTERACTIVE = {ROOT / "examples" / f"{name}.py" for name in ("notes_tk", "todo_web")}  # these have their own tests
+TESTED_ELSEWHERE = {
+    ROOT / "examples" / f"{name}.py" for name in ("adopt_existing", "django_users", "notes_tk", "todo_web")
+}
 
 
 class Terminal:
@@ -212,7 +214,9 @@ async def test_control_api_and_attaching(desk):
     assert [row["columns"] for row in rows] == [{"title": "Eggs"}]
 
 
-@pytest.mark.parametrize("example", sorted(set(ROOT.glob("examples/*.py")) - INTERACTIVE), ids=lambda path: path.name)
+@pytest.mark.parametrize(
+    "example", sorted(set(ROOT.glob("examples/*.py")) - TESTED_ELSEWHERE), ids=lambda path: path.name
+)
 def test_example_program(example):
     result = subprocess.run([sys.executable, example], check=True, capture_output=True, text=True, timeout=120)
     assert result.stderr == ""
