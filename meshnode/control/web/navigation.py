@@ -34,6 +34,8 @@ def state_of(status: Status) -> State:
         return State("warn", "offline")
     if any(peer.stuck for peer in peers):
         return State("bad", f"{linked} of {len(peers)} connected, stalled")
+    if any(file.problem for file in status.files):
+        return State("warn", "adopted file not current")
     if not peers:
         return State("idle", "no other members yet")
     if linked == 0:

@@ -16,6 +16,7 @@ CHARACTERS: Final = 4000  # per value; `meshnode conflicts -o json` prints it in
 CHARACTERS_OF_ROW: Final = 800  # per value, when a whole row is shown
 COLUMNS: Final = 16  # columns shown per row
 KEY_CHARACTERS: Final = 60  # per key column
+_WITHOUT_ROW: Final = {"orphan": "the parent row is missing", "invalid": "no row"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ def values_of(conflict: ConflictView, side: SideView) -> list[ConflictValue]:
         return [written(side.value)]
     value: object = side.value
     if not isinstance(value, Mapping):
-        return [ConflictValue("deleted the row")]
+        return [ConflictValue(_WITHOUT_ROW.get(conflict.kind, "deleted the row"))]
     shown = [written(each, CHARACTERS_OF_ROW, name) for name, each in list(value.items())[:COLUMNS]]
     more = [ConflictValue(f"and {len(value) - COLUMNS} more columns")] if len(value) > COLUMNS else []
     return [*shown, *more] or [ConflictValue("wrote only the row's key")]

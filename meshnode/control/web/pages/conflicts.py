@@ -25,6 +25,14 @@ PATH: Final = "/conflicts"
 NAME: Final = 32  # characters of a device's name on a button
 _UNDECIDED: Final = ("open", "acknowledged")  # statuses that can still be resolved
 _OUTCOMES: Final = {"ours": 0, "theirs": 1}
+_SUBJECTS: Final = {  # the kinds of conflict in which an adopted file hides a row
+    "unique": "same unique value",
+    "id": "same id",
+    "duplicate": "duplicate row",
+    "orphan": "missing parent row",
+    "incomplete": "edited and deleted",
+    "invalid": "invalid row",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +63,13 @@ class ConflictCard:
     reason: str
     recorded_ms: int
     undecided: bool
+    subject: str  # what the conflict is about if it has no column
+    detail: str  # why an adopted file does not show the row
 
     @property
     def what(self) -> str:
         """A description of the conflict for a button's accessible name."""
-        column = "row existence" if self.column is None else f"column {shown(self.column, NAME)}"
+        column = self.subject if self.column is None else f"column {shown(self.column, NAME)}"
         return f"{shown(self.table, NAME)}, row {shown(self.key, NAME)}, {column}"
 
 
@@ -107,12 +117,14 @@ def card_of(conflict: ConflictView, own: str) -> ConflictCard:
         key=key_of(conflict),
         column=conflict.column,
         sides=sides,
-        certainty=certainty_of(conflict.certainty, *names),
+        certainty="" if conflict.kind in _SUBJECTS else certainty_of(conflict.certainty, *names),
         neither=conflict.shown not in _OUTCOMES,
         status=conflict.status,
         reason=reason_of(conflict.reason, {side.site: name for side, name, _ in views}),
         recorded_ms=conflict.recorded_ms,
-        undecided=conflict.status in _UNDECIDED,
+        undecided=conflict.status in _UNDECIDED or (bool(conflict.detail) and conflict.kind != "duplicate"),
+        subject=_SUBJECTS.get(conflict.kind, "row existence"),
+        detail=reason_of(conflict.detail, {}),
     )
 
 
@@ -144,6 +156,8 @@ def outcome(receipt: ConflictReceipt, name: str) -> str:
     shows = now.get(receipt.shown, "A later write has replaced both values.")
     if receipt.preferred is None:
         return f"Conflict {receipt.id[:8]} dismissed. {shows}"
+    if receipt.kind in _SUBJECTS:
+        return f"Conflict {receipt.id[:8]} resolved in favor of {name}."
     did = "was already current" if receipt.event is None else f"was written again as event {receipt.event[:8]}"
     return f"Conflict {receipt.id[:8]} resolved: the value from {name} {did}."
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import PurePath
 from typing import Final
 
 import msgspec
@@ -74,6 +75,9 @@ def attention_of(status: Status) -> Iterator[Attention]:
         yield Attention("warn", f"{shown(who.name or who.short, 40)} is asking to join.")
     for warning in status.warnings:
         yield Attention("warn", warning)
+    for file in status.files:
+        if file.problem:
+            yield Attention("warn", f"{shown(PurePath(file.database).name)} is not current: {file.problem}")
     for table, why in status.unusable.items():
         yield Attention("warn", f"Table {shown(table)} cannot sync: {why}")
     for table, waiting in status.waiting.items():

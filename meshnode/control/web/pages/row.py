@@ -23,6 +23,7 @@ from meshnode.control.web.display.values import (
     key_of,
     key_token,
 )
+from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
@@ -61,10 +62,12 @@ async def _row(web: Web, query: Query) -> Context:
         raise NotFoundError(f"table {shown(table)!r} has no record of this row")
     labels = SiteLabels(await web.reads.status())
     conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
+    hidden = (await hidden_rows(web, table)).get(key_token(key), "")
     room = INSIDE // max(len(found.columns), 1)
     return {
         "found": found,
-        "standing": _standing(found),
+        "standing": ("warn", "not in the file") if hidden else _standing(found),
+        "hidden": hidden,
         "keys": [(shown(name, 40), display_value(value, INSIDE // 16, PREVIEW)) for name, value in key.items()],
         "cells": [_cell(query, each, labels, room) for each in found.columns],
         "existence": _write(found.existence, labels),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,6 +17,7 @@ from meshnode.control.web.display.values import (
     key_token,
     parse_typed_key,
 )
+from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
@@ -32,6 +33,7 @@ class Line:
     mark: str
     href: str  # empty if the key is too long for a URL
     cells: list[DisplayValue]
+    hidden: str  # why the adopted file does not show the row
 
 
 async def table_named(web: Web, query: Query) -> TableView:
@@ -50,12 +52,13 @@ async def _rows(web: Web, query: Query) -> Context:
     found, back, on = await _page(web, table, query)
     shown_columns = table.columns[:COLUMNS]
     names = [column.name for column in (*table.key, *shown_columns)]
+    hidden = await hidden_rows(web, table.table)
     return {
         "table": table,
         "columns": [shown(name, 40) for name in names],
         "columns_more": len(table.columns) - len(shown_columns),
         "keys": len(table.key),
-        "lines": [_line(table.table, names, row) for row in found],
+        "lines": [_line(table.table, names, row, hidden) for row in found],
         "previous": address("/tables/rows", table=table.table, before=key_token(found[0].key)) if back else "",
         "next": address("/tables/rows", table=table.table, after=key_token(found[-1].key)) if on else "",
         "first": address("/tables/rows", table=table.table) if _inside(query) else "",
@@ -84,11 +87,10 @@ def _inside(query: Query) -> bool:
     return not query.keys().isdisjoint(("k0", "before", "after"))
 
 
-def _line(table: str, names: Sequence[str], row: RowView) -> Line:
+def _line(table: str, names: Sequence[str], row: RowView, hidden: Mapping[str, str]) -> Line:
     token = key_token(row.key)
-    return Line(
-        element_id(token), address("/tables/row", table=table, key=token), cells_of(names, row.flat(), row.cleared)
-    )
+    href = address("/tables/row", table=table, key=token)
+    return Line(element_id(token), href, cells_of(names, row.flat(), row.cleared), hidden.get(token, ""))
 
 
 def page(classes: Sequence[tuple[str, str]]) -> Page:
@@ -110,7 +112,7 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
         path="/tables/rows",
         fragments=(
             Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), about),
-            Fragment("rows", frozenset({RefreshTrigger.CHANGES}), _rows),
+            Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows),
         ),
         context=fixed,
         under="tables",

@@ -1,0 +1,15 @@
+"""The rows that the store has but an adopted file does not show."""
+
+from __future__ import annotations
+
+from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.control.web.display.values import key_token
+from meshnode.control.web.page_context import Web
+
+
+async def hidden_rows(web: Web, table: str) -> dict[str, str]:
+    """Return why each row is hidden, by key token. A row can stay hidden after its conflict is closed."""
+    if not (await web.reads.status()).files:
+        return {}
+    conflicts = await web.operations.conflicts(table, everything=True, limit=CONFLICTS_PER_PAGE)
+    return {key_token(each.key): each.detail for each in conflicts if each.detail}
