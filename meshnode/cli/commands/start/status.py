@@ -52,7 +52,8 @@ def _print(status: Status) -> None:
     for table, why in status.unusable.items():
         print(f"table {cell(table)} cannot sync: {cell(why)}")
     for table, waiting in status.waiting.items():
-        until = "is fixed" if table in status.unusable else f"is added with `meshnode table add {cell(table)} …`"
+        added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
+        until = "is fixed" if table in status.unusable else added
         print(f"events held until table {cell(table)} {until}: {waiting}")
     for file in status.files:
         counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]

@@ -113,7 +113,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
 
 
 def _print(view: AdoptedView) -> None:
-    verb = "Would sync" if view.dry_run else "Syncing"
+    verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
     names = ", ".join(map(cell, view.tables))
     print(f"{verb} {pluralize(len(view.tables), 'table')} of {printable(view.database)}: {names}")
     for table, reason in view.local.items():

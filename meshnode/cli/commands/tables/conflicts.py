@@ -84,7 +84,7 @@ def run(options: argparse.Namespace) -> int:
         print_table([_row(each) for each in found], _COLUMNS)
         for each in found:
             if each.detail:
-                print(f"{each.id[:_SHORT]}: {printable(each.detail)}")
+                print(_explanation(each))
     return 0
 
 
@@ -119,12 +119,32 @@ def _row(conflict: ConflictView) -> dict[str, object]:
     }
 
 
+def _explanation(conflict: ConflictView) -> str:
+    """Say why an adopted file does not show a row, and which command brings it back."""
+    short, hidden = conflict.id[:_SHORT], conflict.theirs if conflict.shown == "ours" else conflict.ours
+    text = f"{short}: {printable(conflict.detail)}"
+    if conflict.kind in ("duplicate", "invalid"):
+        return text
+    return f"{text}. To show it: `meshnode conflicts resolve {short} --prefer {hidden.site[:_SHORT]}`"
+
+
 def _side_value(conflict: ConflictView, side: SideView) -> str:
     if not side.kept:
         return "(not kept)"
     if side.left_out:
         return "(large)"
-    return "(deleted)" if conflict.column is None and side.value is None else _truncate(side.value)
+    if conflict.column is None and side.value is None:
+        return "(no parent)" if conflict.kind == "orphan" else "(deleted)"
+    return _truncate(_distinct_part(conflict, side))
+
+
+def _distinct_part(conflict: ConflictView, side: SideView) -> object:
+    """Leave out the key and the columns in which two rows agree, so that the difference fits in the table."""
+    row: object = side.value
+    other: object = (conflict.theirs if side is conflict.ours else conflict.ours).value
+    if not (isinstance(row, dict) and isinstance(other, dict)):
+        return row
+    return {name: value for name, value in row.items() if name not in conflict.key and other.get(name) != value} or row
 
 
 def _truncate(value: object) -> str:

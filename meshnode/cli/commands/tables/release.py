@@ -10,7 +10,7 @@ import argparse
 from pathlib import Path
 
 from meshnode.cli import connect
-from meshnode.cli.output import print_one
+from meshnode.cli.output import cell, print_one, printable
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -20,5 +20,12 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Release the database and print the affected tables."""
     path = None if options.database is None else Path(options.database).absolute()
-    print_one(connect.write(options, "release", lambda node: node.release_file(path)), options.output)
+    view = connect.write(options, "release", lambda node: node.release_file(path))
+    if options.output in ("json", "jsonl"):
+        print_one(view, options.output)
+    elif view.tables:
+        names = ", ".join(map(cell, view.tables))
+        print(f"Released {printable(view.database)}. Its rows are kept, and these tables no longer sync: {names}")
+    else:
+        print(f"{printable(view.database)} is not adopted any more.")
     return 0
