@@ -62,8 +62,10 @@ class FileState(msgspec.Struct, kw_only=True):
     awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
     modified_ms: int = 0  # when the existing rows were last written, at the latest
     pristine: bool = False  # the file had never been adopted when its rows were found
+    recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
     released: bool = False
+    released_ms: int = 0
     problem: str = ""  # why the file is paused
     local: dict[str, str] = {}  # tables that do not sync, with reasons
 
