@@ -56,6 +56,7 @@ async def test_resolve_and_acknowledge(home: Home) -> None:
         "preferred": PEER.site,
         "event": "ef" * 32,
         "shown": "neither",
+        "kind": "write",
     }
     left = await meshnode("conflicts", "acknowledge", CONFLICT.id, "--output", "json", home=home.path)
     assert (left.json["status"], left.json["event"]) == ("acknowledged", None)
