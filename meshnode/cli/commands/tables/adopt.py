@@ -100,13 +100,17 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
         )
     )
     try:
-        with progress(os.path.basename(path), "rows") as advance:
+        with progress(os.path.basename(path), "rows signed") as advance:
+            total = 0
             while sys.stderr.isatty() and not (await asyncio.wait([adopting], timeout=_POLL_S))[0]:
                 for file in await node.adopted_files():
                     if file.database == str(path) and file.phase in ("reading", "signing"):
-                        done = min(file.done, file.total)
-                        advance(done + file.total * (file.phase == "signing"), 2 * file.total, done)
-            return await adopting
+                        done, total, signing = min(file.done, file.total), file.total, file.phase == "signing"
+                        advance(done + total * signing, 2 * total, done * signing)  # each phase is half of the bar
+            view = await adopting
+            if not view.waiting:
+                advance(1, 1, total)
+            return view
     finally:
         adopting.cancel()
         await asyncio.wait([adopting])
