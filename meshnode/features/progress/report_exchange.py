@@ -13,7 +13,7 @@ from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import MeshError
 from meshnode.features.progress.gossip import Gossip
 from meshnode.features.progress.report_jobs import active_sites, update_reports
-from meshnode.limits import REPORT_BYTES
+from meshnode.limits import REPORT_BYTES, REPORT_INTERVAL_MS
 from meshnode.net.quic.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.sync.session import Session
@@ -23,6 +23,8 @@ from meshnode.wire.frames import FEATURE_PROGRESS, Progress
 ROUND_PAUSE_S: Final = 0.25
 RETRY_S: Final = 10.0  # after the store failed
 FLUSH_S: Final = 1.0  # the longest that a final report may delay shutdown
+BULK_EVENTS: Final = 100  # this many new events in one round indicate a bulk transfer
+MAX_POSTPONED_ROUNDS: Final = int(REPORT_INTERVAL_MS / 1000 / ROUND_PAUSE_S)
 _FLUSH_POLL_S: Final = 0.01
 
 logger = logging.getLogger("meshnode.network")
@@ -50,6 +52,8 @@ class ReportExchange:
         self._publishing = publishing
         self._drivers: dict[bytes, PeerSession] = {}
         self._storing = asyncio.Lock()
+        self._position = storage.engine.context.next_position  # the end of the log in the last round
+        self._postponed_rounds = 0
 
     def connected(self, driver: PeerSession) -> None:
         """Add a connection after its hello, if the peer supports reports."""
@@ -75,12 +79,13 @@ class ReportExchange:
         """Exchange reports until cancelled."""
         while True:
             changed = self._storage.changed.listen()
-            if not await self._store():
+            postponed = self._postpone_signing()
+            if not await self._store(postponed=postponed):
                 await asyncio.sleep(RETRY_S)
                 continue
             busy = self._send_all()
             await asyncio.sleep(ROUND_PAUSE_S)
-            if not busy and not self.gossip.deferred:
+            if not (busy or postponed or self.gossip.deferred):
                 await changed.wait()
 
     async def flush(self) -> None:
@@ -93,11 +98,18 @@ class ReportExchange:
                     await asyncio.sleep(_FLUSH_POLL_S)
                     busy = self._send_all() or any(driver.link.control_backlog for driver in self._drivers.values())
 
-    async def _store(self, *, final: bool = False) -> bool:
+    def _postpone_signing(self) -> bool:
+        """Return whether this round signs no report. During a bulk transfer, one is outdated before it is relayed."""
+        before, self._position = self._position, self._storage.engine.context.next_position
+        postpone = self._position - before >= BULK_EVENTS and self._postponed_rounds < MAX_POSTPONED_ROUNDS
+        self._postponed_rounds = self._postponed_rounds + 1 if postpone else 0
+        return postpone
+
+    async def _store(self, *, final: bool = False, postponed: bool = False) -> bool:
         """Run the job that is due, if any. Return False if it failed."""
         async with self._storing:
             context = self._storage.engine.context
-            members, publishing = active_sites(context.membership), self._publishing()
+            members, publishing = active_sites(context.membership), self._publishing() and not postponed
             job = self.gossip.next_job(members, context.commits, _monotonic_ms(), publishing=publishing, final=final)
             if job is None:
                 return True
