@@ -7,6 +7,8 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from meshnode.model.tokens import is_internal
+
 _FIRST_MS: Final = -62_135_596_800_000  # start of the year 1
 _LAST_MS: Final = 253_402_300_799_999  # end of the year 9999
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
@@ -24,7 +26,8 @@ def key_text(key: Any) -> str:
     """Format a row key as `id="n1"`. Anything but a mapping is formatted as a single value."""
     if not isinstance(key, Mapping):
         return value_text(key)[:KEY_CHARACTERS]
-    return ", ".join(f"{name}={value_text(value)}" for name, value in key.items())[:KEY_CHARACTERS]
+    shown = (f"{name}={value_text(value)}" for name, value in key.items() if not is_internal(str(name)))
+    return ", ".join(shown)[:KEY_CHARACTERS]
 
 
 def quoted(named: object) -> str:
