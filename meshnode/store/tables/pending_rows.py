@@ -82,6 +82,16 @@ def changesets_of(tx: Tx, row: RowId) -> list[bytes]:
     return [changeset for (changeset,) in tx.execute(sql, row)]
 
 
+def overlapping(tx: Tx, changeset: bytes) -> list[bytes]:
+    """Return the other changesets that wrote one of a changeset's queued rows."""
+    found = tx.execute(
+        "SELECT DISTINCT other.changeset FROM meshnode_pending AS own CROSS JOIN meshnode_pending AS other"
+        " USING (table_no, key) WHERE own.changeset = ?1 AND own.changeset <> x'' AND other.changeset NOT IN (?1, x'')",
+        (changeset,),
+    )
+    return [each for (each,) in found]
+
+
 def remove(tx: Tx, rows: Iterable[RowId]) -> None:
     """Take rows off the queue."""
     tx.executemany("DELETE FROM meshnode_pending WHERE table_no = ? AND key = ?", rows)

@@ -53,10 +53,8 @@ def _connected(
     while todo:
         if (changeset := todo.pop()) not in seen:
             seen.add(changeset)
-            for row in pending_rows.rows_of(tx, changeset):
-                if row not in found:
-                    found[row] = None
-                    todo += [each for each in pending_rows.changesets_of(tx, row) if each not in seen]
+            found.update(dict.fromkeys(pending_rows.rows_of(tx, changeset)))
+            todo += [each for each in pending_rows.overlapping(tx, changeset) if each not in seen]
     return found
 
 
