@@ -60,10 +60,11 @@ def in_transaction(app: sqlite3.Connection, sql: str, rows: Iterable[tuple[objec
     app.execute("COMMIT")
 
 
-def create_database(path: Path, rows: int = 0, key_type: str = "INTEGER") -> Path:
+def create_database(path: Path, rows: int = 0, key_type: str = "INTEGER", tables: int = 1) -> Path:
     with closing(connect(path)) as app:
         app.execute("PRAGMA journal_mode = WAL")
-        app.execute(f"CREATE TABLE items (id {key_type} PRIMARY KEY, title TEXT, body TEXT, done INTEGER, at REAL)")
+        for name in ("items", *(f"other{number}" for number in range(1, tables))):
+            app.execute(f"CREATE TABLE {name} (id {key_type} PRIMARY KEY, title TEXT, body TEXT, done INT, at REAL)")
         in_transaction(app, INSERT, map(row, range(rows)))
     return path
 
@@ -76,7 +77,7 @@ async def until(app: sqlite3.Connection, sql: str, *values: object, poll_s: floa
 
 
 @asynccontextmanager
-async def two_devices(folder: Path, rows: int) -> AsyncIterator[tuple[Device, Device]]:
+async def two_devices(folder: Path, rows: int, tables: int = 1) -> AsyncIterator[tuple[Device, Device]]:
     """Start two connected nodes whose adopted files have the same rows."""
     port = free_port()
     founder = await create_founder_home(folder / "a")
@@ -84,7 +85,7 @@ async def two_devices(folder: Path, rows: int) -> AsyncIterator[tuple[Device, De
     async with AsyncExitStack() as stack:
         devices = []
         for node, size in ((NodeProcess(founder, port), rows), (NodeProcess(member, free_port(), (port,)), 0)):
-            path = create_database(node.home.path.with_suffix(".db"), size)
+            path = create_database(node.home.path.with_suffix(".db"), size, tables=tables)
             await stack.enter_async_context(node)
             await node.client.adopt_file(path)
             devices.append(Device(node, path, stack.enter_context(closing(connect(path)))))
@@ -153,10 +154,14 @@ async def _write_round(folder: Path, key_type: str, rows: int) -> dict[str, list
 
 async def latency(folder: Path, options: argparse.Namespace) -> Figures:
     """Measure the time from one application's commit until the other can read the row."""
+    return {f"tables: {tables}": await _latency(folder / str(tables), tables, options.seconds) for tables in (1, 40)}
+
+
+async def _latency(folder: Path, tables: int, seconds: float) -> dict[str, float]:
     delays = []
-    async with two_devices(folder, 100) as (one, two):
+    async with two_devices(folder, 100, tables) as (one, two):
         before = [fine_cpu_s(each.node.pid) for each in (one, two)]
-        for number in range(max(int(options.seconds * 10), 1)):
+        for number in range(max(int(seconds * 10), 1)):
             await asyncio.sleep(0.1 + number % 7 * 0.003)
             key = one.app.execute(INSERT, row(number)).lastrowid
             begun = time.perf_counter()
@@ -164,8 +169,10 @@ async def latency(folder: Path, options: argparse.Namespace) -> Figures:
             delays.append((time.perf_counter() - begun) * 1e3)
         author, peer = (fine_cpu_s(each.node.pid) - cpu for each, cpu in zip((one, two), before, strict=True))
     return {
-        "visible in the peer's file": {"median_ms": median(delays), "max_ms": max(delays)},
-        "CPU per write": {"author_ms": author / len(delays) * 1e3, "peer_ms": peer / len(delays) * 1e3},
+        "median_ms": median(delays),
+        "max_ms": max(delays),
+        "author_cpu_ms": author / len(delays) * 1e3,
+        "peer_cpu_ms": peer / len(delays) * 1e3,
     }
 
 
