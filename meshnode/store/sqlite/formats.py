@@ -532,6 +532,7 @@ CREATE TABLE meshnode_file_conflicts ( -- rows that a file hides, and values tha
 CREATE INDEX meshnode_file_conflicts_row ON meshnode_file_conflicts (table_no, key);
 CREATE INDEX meshnode_file_conflicts_change ON meshnode_file_conflicts (change);
 CREATE INDEX meshnode_file_conflicts_waiting ON meshnode_file_conflicts (table_no) WHERE active = 2;
+CREATE INDEX meshnode_file_conflicts_active ON meshnode_file_conflicts (table_no, key) WHERE active;
 """
 
 MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7, _FORMAT_8)
