@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -91,10 +92,11 @@ class Follower:
         self._last = Step()
         self._closed = False
 
-    async def step(self) -> Step:
-        """Run one round."""
+    async def step(self, *, store_unchanged: bool = False) -> Step:
+        """Run one round. If the store is unchanged and the last round left no work, only a write to the file counts."""
         async with self.lock:
-            step = Step() if self._closed else await self.host.run(self.copy.step)
+            work = partial(self.copy.step, only_if_written=store_unchanged and self._last == Step())
+            step = Step() if self._closed else await self.host.run(work)
         if step.problem and step.problem != self._last.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self._last = step
@@ -120,24 +122,18 @@ class Follower:
                 polls, covered = 0, None  # the store's version that needs no further round
                 while True:
                     seen, begun = (watch.stamp(), self._store_version()), time.monotonic()
-                    is_current = seen[1] == covered and self._last == Step() and not await self._has_file_changed()
-                    step = Step() if is_current else await self.step()
+                    step = await self.step(store_unchanged=seen[1] == covered)
                     took_s = time.monotonic() - begun
                     if step.more or step.retry:  # give the application the lock, and the writer its other jobs
                         await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
-                    covered = None
                     if not step.more:
                         poll_s = self._next_poll_s(watch, step, polls)
                         written = await self._wait(watch, wake, seen, poll_s)
-                        # A late poll runs a round, because the version does not cover every change to the store.
+                        # A late poll uses the store, because the version does not cover every change to it.
                         covered = seen[1] if written or poll_s < _POLLS_S[-1] else None
                         polls = 0 if written else polls + 1
         finally:
             relay.cancel()
-
-    async def _has_file_changed(self) -> bool:
-        async with self.lock:
-            return not self._closed and await self.host.run(self.copy.has_file_changed)
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
         uncertain = watch.has_wal() or step.retry

@@ -66,11 +66,14 @@ class WorkingCopy:
         """Triggers of the application that cannot run at checkout."""
         return self._preparation.warnings
 
-    def step(self) -> Step:
-        """Do a bounded amount of work. The file is closed afterwards, so the application can lock or replace it."""
+    def step(self, *, only_if_written: bool = False) -> Step:
+        """Do a bounded amount of work. The file is closed afterwards, so the application can lock or replace it.
+
+        With `only_if_written`, the store is not used unless the file has changed since the last round.
+        """
         try:
             with app_file.open_file(self._path) as db:
-                step = self._step(db)
+                step = Step() if only_if_written and self._is_captured(db) else self._step(db)
         except FileChangedError:
             return Step(more=True)
         except QuestionError as question:
@@ -81,14 +84,12 @@ class WorkingCopy:
             self.session.record_problem(step.problem)
         return step
 
-    def has_file_changed(self) -> bool:
-        """Return whether the file differs from what the last round saw. Unlike a round, this does not use the store."""
-        try:
-            with app_file.open_file(self._path) as db, app_file.transaction(db):
-                self.session.verify(db)
-                return app_file.last_note(db) != self.session.state.note
-        except (FileChangedError, MeshError):
-            return True
+    def _is_captured(self, db: sqlite3.Connection) -> bool:
+        """Return whether the file is as the last round left it."""
+        with suppress(FileChangedError), app_file.transaction(db):
+            self.session.verify(db)
+            return app_file.last_note(db) == self.session.state.note
+        return False
 
     def _step(self, db: sqlite3.Connection) -> Step:
         session = self.session
