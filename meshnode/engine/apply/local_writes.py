@@ -20,6 +20,7 @@ from meshnode.model.formatting import key_text, quoted
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
+from meshnode.model.tokens import is_internal
 from meshnode.model.verdict import Verdict
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -159,7 +160,9 @@ def _author(context: Context, key: SiteKey, change: LocalChange, hlc: Hlc) -> Ev
 def _check(change: LocalChange, destination: ReplicatedTable) -> None:
     """Reject a bad key, column or value. An unknown column is ignored in a peer's event, but is an error here."""
     if not destination.resolves(change.key):
-        named = ", ".join(f"{column.name} {column.declared}".rstrip() for column in destination.key)
+        named = ", ".join(
+            f"{column.name} {column.declared}".rstrip() for column in destination.key if not is_internal(column.name)
+        )
         raise UsageError(
             f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
             f"got {key_text(change.key) or 'an empty key'}"

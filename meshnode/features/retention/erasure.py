@@ -29,6 +29,7 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
+from meshnode.model.tokens import is_internal, without_internal
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
@@ -94,7 +95,11 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
     """Accept the row's events again and request the discarded ones. Return the number of peers asked."""
     with context.transaction() as tx:
         entry, destination = require_table(context, tx, schema, name)
-        if not held.unforget(tx, destination.no, _key_bytes(destination, key)):
+        keys = [key]
+        if destination.has_token:
+            tokens = held.take_tokens(tx, destination.no, cbor.encode(dict(key)))
+            keys = [{**key, destination.key[1].name: token} for token in tokens]
+        if not sum(held.unforget(tx, destination.no, _key_bytes(destination, each)) for each in keys):
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
         entry.forgotten = held.any_forgotten(tx, destination.no)
         return request_table_history(context, tx, entry)
@@ -106,6 +111,8 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     key_bytes = _key_bytes(destination, key)
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
+    if destination.has_token:
+        held.remember_token(tx, destination.no, cbor.encode(without_internal(key)), int(key[destination.key[1].name]))
     entry.forgotten = True
     shown = _remove_row(context, tx, entry, destination, key_bytes, key)
     erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
@@ -116,14 +123,14 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
         # Subscribers learn that a row is gone, but not its key.
         gone = RowChange(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
         changes.append(tx, [changes.row(context.counters.allocate_change(), destination.no, gone)])
-    erasure_store.blank_notices(tx, entry.text, _key_texts(key))
+    erasure_store.blank_notices(tx, entry.text, _key_texts(without_internal(key)))
     erasure_store.record_erasure(tx, erasure_store.REWRITE)
     return events
 
 
 def _key_bytes(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bytes:
     if not destination.resolves(key):
-        named = ", ".join(column.name for column in destination.key)
+        named = ", ".join(column.name for column in destination.key if not is_internal(column.name))
         raise UsageError(f"a key of table {destination.text!r} must have exactly the columns {named}")
     return cbor.encode(dict(key))
 

@@ -118,6 +118,19 @@ def unforget(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
     return True
 
 
+def remember_token(tx: Tx, table_no: int, plain_key: bytes, token: int) -> None:
+    """Record the token of a forgotten row under the hash of its plain id, which is all that a user can name."""
+    entry = blake3_256(plain_key) + token.to_bytes(8, "big", signed=True)
+    tx.execute("INSERT OR IGNORE INTO meshnode_forgotten VALUES (?, ?)", (table_no, entry))
+
+
+def take_tokens(tx: Tx, table_no: int, plain_key: bytes) -> list[int]:
+    """Remove and return the tokens of the forgotten rows with this plain id."""
+    sql = "DELETE FROM meshnode_forgotten WHERE table_no = ? AND length(key) = 40 AND substr(key, 1, 32) = ? RETURNING key"
+    found = tx.execute(sql, (table_no, blake3_256(plain_key))).fetchall()
+    return [int.from_bytes(entry[32:], "big", signed=True) for (entry,) in found]
+
+
 def any_forgotten(tx: Tx, table_no: int) -> bool:
     """Return whether the table has a forgotten row."""
     sql = "SELECT 1 FROM meshnode_forgotten WHERE table_no = ? LIMIT 1"

@@ -15,6 +15,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.merge.rows import RowState
 from meshnode.model.event import KeyValue
+from meshnode.model.tokens import is_internal
 from meshnode.store.log import changes
 from meshnode.store.log import event_counts as log_event_counts
 from meshnode.store.log.changes import RowChange
@@ -86,7 +87,7 @@ class Table:
         """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
         key = complete_key(self._tx, self.destination, key)
         if not self.destination.resolves(key):
-            named = ", ".join(column.name for column in self.destination.key)
+            named = ", ".join(column.name for column in self.destination.key if not is_internal(column.name))
             raise UsageError(f"a key of table {self.entry.text!r} must have exactly the columns {named}")
         key_bytes = cbor.encode(dict(key))
         found = row_states.load(self._tx, self.destination.no, [key_bytes]).get(key_bytes)

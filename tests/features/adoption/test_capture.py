@@ -228,6 +228,16 @@ def test_a_column_added_later_gets_the_values_that_were_typed_into_it_elsewhere(
     assert agreed([a, b], "SELECT id, c FROM t ORDER BY 1") == [("x", "open"), ("y", "typed")]
 
 
+@pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
+def test_null_replaces_the_default_of_a_new_column(key, tmp_path):
+    a, b = adopted(tmp_path, f"CREATE TABLE t (id {key} PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
+    for device in (a, b):
+        device.do("ALTER TABLE t ADD c DEFAULT 'open'")
+    sync(a, b)
+    a.do("UPDATE t SET c = NULL WHERE id = 1")
+    assert agreed([a, b], "SELECT c FROM t ORDER BY id") == [(None,), ("open",)]
+
+
 def test_a_column_that_becomes_text_keeps_leading_zeros(tmp_path):
     a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, code INTEGER)")
     for device in (a, b):

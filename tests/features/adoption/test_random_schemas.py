@@ -189,3 +189,13 @@ def check(members, schema, workload):
 @pytest.mark.parametrize("case", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 8 * CASES))])
 def test_files_converge_and_no_row_is_lost(case, options, tmp_path):
     run(tmp_path, f"{SEED} {case}", **options)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "options"),
+    [(120, {}), (134, {"restores": True})],
+    ids=["kill-after-replace", "cycle-with-a-hidden-member"],
+)
+def test_seeds_that_once_failed(seed, options, tmp_path):
+    run(tmp_path, seed, **options)

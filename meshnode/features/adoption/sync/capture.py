@@ -31,17 +31,25 @@ class Capture:
         self._tx = workspace.tx
         self._table = table
         self._added = added
-        self._displaced: list[FileRow] = []
 
     def read(self, rows: Iterable[FileRow]) -> list[FileRow]:
         """Capture rows, and return the keys of others that must be read too.
 
         Those had a unique value that one of these rows has now. REPLACE deletes such rows without firing a trigger.
         """
+        table, displaced = self._table, []
         for row in rows:
-            if is_trackable(self._workspace, self._table, row):
-                self._read(row.key, row.values, row.note or Note(self._workspace.now_ms))
-        return self._displaced
+            if not is_trackable(self._workspace, table, row):
+                continue
+            note = row.note or Note(self._workspace.now_ms)
+            self._read(row.key, row.values, note)
+            for claim in table.checks.claims(row.values)[1:] if row.values and len(table.app.uniques) > 1 else ():
+                keys = (
+                    table.app.key_of(base.view)
+                    for _, base in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER)
+                )
+                displaced += [FileRow(key, None, Note(note.written_ms)) for key in keys if key != row.key]
+        return displaced
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
@@ -109,19 +117,17 @@ class Capture:
             self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
         held = set() if before is None or before.hidden else set(before.claims)
         for claim in sorted(held.symmetric_difference(after.claims)):
-            for role, other in base_rows.linked(self._tx, row[0], claim, Role.HOLDER, Role.CHILD):
+            for _, other in base_rows.linked(self._tx, row[0], claim, Role.RIVAL, Role.CHILD):
                 if other != row:
-                    self._affect(role, other, at_ms)
+                    self._affect(other, at_ms)
 
-    def _affect(self, role: Role, row: RowId, at_ms: int) -> None:
+    def _affect(self, row: RowId, at_ms: int) -> None:
         """Handle a row that relates to a claim that has just changed hands."""
         base = base_rows.get(self._tx, row)
         if base is None or row[0] not in self._workspace.tables:
             return
         if base.hidden:
             pending_rows.add(self._tx, [row])
-        elif role is Role.HOLDER:
-            self._displaced.append(FileRow(self._table.app.key_of(base.view), None, Note(at_ms)))
         elif base.unsigned is None:  # a child now refers to another row, or to none
             base_rows.replace(self._tx, row, base, replace(base, unsigned=Unsigned(Action.UPDATE)))
             self._workspace.enqueue(row, Queue.WRITTEN, at_ms)

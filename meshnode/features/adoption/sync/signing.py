@@ -155,10 +155,8 @@ class _RowSigner:
         else:
             payload, settled = self._whole_row(unsigned, own, carried), carried
         values = {**base.values, **{name: own.get(name) for name in settled}}
-        if stored is not None and payload is not None:  # a checkout keeps a local value until the store's changes
-            values.update(
-                {name: stored.values.get(name) if not whole else None for name in read if name not in settled}
-            )
+        if stored is not None and not whole:  # a checkout keeps a local value until the store's changes
+            values.update({name: stored.values[name] for name in read if name in stored.values and name not in settled})
         if payload is not None:
             for reference, parent in parents.items():
                 payload.update(
@@ -191,7 +189,9 @@ class _RowSigner:
     ) -> tuple[Values, list[str]]:
         """Return the cells to write, and the columns that no longer have a value of the file's own."""
         payload, defaults = {}, []
-        for name in differing(own, stored.values, carried):
+        # Other files may show a default in a cell that has no event, so even a null is a change there.
+        changed = {*differing(own, stored.values, carried), *(set(unsigned.written) - stored.values.keys())}
+        for name in filter(changed.__contains__, carried):
             value, rank = own.get(name), stored.state.columns.get(name)
             unproven = name in unsigned.unproven
             if value is None and (unproven or unsigned.action is Action.INSERT):

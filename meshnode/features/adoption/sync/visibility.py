@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
+from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.sync import base_rows, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -44,6 +44,8 @@ class Visibility:
         self._tx = workspace.tx
         self._rejected = rejected
         self._waiting: dict[RowId, None] = {}
+        self._assumed: list[RowId] = []
+        self._refuted: set[RowId] = set()
         self._changes: Counter[RowId] = Counter()
 
     def update(self, rows: Iterable[RowId]) -> None:
@@ -56,11 +58,21 @@ class Visibility:
                 stored = store_rows.load(self._tx, tables[row[0]], row[1])
                 self._waiting.pop(row, None)
                 self._decide(row, base, self._from_store(row, base, stored))
-        while self._waiting:
+        while self._waiting or self._refute():
             waiting, self._waiting = self._waiting, {}
             for row in sorted(waiting, key=lambda row: place[row[0]]):
                 if (base := base_rows.get(self._tx, row)) is not None:
                     self._decide(row, base, base)
+
+    def _refute(self) -> bool:
+        """Queue the rows that were shown so that their parents could be, if those are still hidden."""
+        for row in self._assumed:
+            base = base_rows.get(self._tx, row)
+            if base is not None and not base.hidden and self.missing_parents(self._workspace.tables[row[0]], base):
+                self._refuted.add(row)
+                self._waiting[row] = None
+        self._assumed.clear()
+        return bool(self._waiting)
 
     def missing_parents(self, table: BoundTable, base: BaseRow) -> list[Reference]:
         """Return the foreign keys of a row that lead nowhere."""
@@ -74,7 +86,8 @@ class Visibility:
         if not stored.whole:
             return BaseRow({**old.values, **stored.values}, hidden=Hidden.INCOMPLETE, kept=old.kept)
         values = stored.values
-        kept = {name: each for name, each in old.kept.items() if same_value(old.values.get(name), values.get(name))}
+        written = {*differing(old.values, values, old.kept), *(values.keys() - old.values.keys())}
+        kept = {name: each for name, each in old.kept.items() if name not in written}
         for name, default in table.checks.defaults.items():
             if name not in values and (table.token or table.app.columns[name].not_null):
                 kept.setdefault(name, default)
@@ -119,8 +132,10 @@ class Visibility:
         if winners:
             key = min(winners, key=lambda key: (winners[key].order, key))
             return replace(new, hidden=_reason(table, winners[key], new), rival=key), {}
-        if parents.missing and (settled or not self._only_awaits_itself(row, new, parents.missing)):
-            return replace(new, hidden=Hidden.ORPHAN), {}
+        if parents.missing:
+            if settled or row in self._refuted or not self._only_awaits_itself(row, new, parents.missing):
+                return replace(new, hidden=Hidden.ORPHAN), {}
+            self._assumed.append(row)
         return new, rivals
 
     def _follow(self, table: BoundTable, base: BaseRow) -> _Parents:
