@@ -32,6 +32,8 @@ def content(path):
 @pytest.fixture
 def desk(unpack, tmp_path, request):
     unpack(f"adopted-{getattr(request, 'param', RELEASE)}")
+    for name in ("desk", "laptop"):  # other tests may be using those ports now
+        execute(tmp_path / name / "app.db", "DELETE FROM meshnode_addresses")
     return tmp_path / "desk"
 
 

@@ -22,6 +22,7 @@ def file(tmp_path):
     return tmp_path / "backup"
 
 
+@pytest.mark.slow
 def test_every_adopted_file_returns_with_local_tables_and_unsigned_writes(tmp_path, file):
     home, app = adopted_home(tmp_path)
     other = tmp_path / "other.db"
@@ -97,6 +98,7 @@ def test_an_output_never_replaces_an_adopted_file(tmp_path, command, suffix):
     assert (refused.code, "adopted database" in refused.err, labels(app)) == (2, True, ["first"])
 
 
+@pytest.mark.slow
 def test_an_export_moves_the_adopted_files_into_the_new_home(tmp_path, file):
     (home, app), new = adopted_home(tmp_path), tmp_path / "new"
     execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
@@ -116,6 +118,7 @@ def test_an_export_moves_the_adopted_files_into_the_new_home(tmp_path, file):
     assert restore(file, tmp_path / "third").adopted == [moved.replace("/new/", "/third/")]
 
 
+@pytest.mark.slow
 def test_a_renewed_copy_takes_other_ids_than_the_original(tmp_path, file):
     home, app = adopted_home(tmp_path)
     backup(file, home)

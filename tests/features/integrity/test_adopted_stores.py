@@ -20,6 +20,7 @@ def bypass_capture(app, script):
     execute(app, f"{script}; DELETE FROM meshnode_notes")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "expected"),
     [
@@ -67,6 +68,7 @@ def test_rows_that_differ_from_their_base_are_reconciled(tmp_path):
     assert (labels(app), "odd" in str(conflicts(home))) == (["first", "second", "x"], True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["meshnode_log", "meshnode_base", "meshnode_files", "sqlite_schema", None])
 def test_a_rebuilt_store_keeps_its_files_and_their_conflicts(tmp_path, table):
     home, app = adopted_home(tmp_path)
@@ -87,6 +89,7 @@ def test_a_rebuilt_store_keeps_its_files_and_their_conflicts(tmp_path, table):
     assert labels(app) == ["first", "unsigned"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("column", ["base SET row", "file_tables SET binding", "files SET state"])
 def test_unreadable_adoption_state_is_rebuilt(tmp_path, column):
     home, app = adopted_home(tmp_path)
