@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import IDENTITY_CHOICE_HINT, Status
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT, AdoptedFileView, Status
 from meshnode.cli import connect, lag_report
 from meshnode.cli.output import cell, print_one, print_table, printable
 from meshnode.model.formatting import pluralize
@@ -41,6 +41,24 @@ def _discovery(status: Status) -> str:
     return f"discovery: {printable(status.discovery)}{off}{without}"
 
 
+def _print_table_problems(status: Status) -> None:
+    for table, why in status.unusable.items():
+        print(f"table {cell(table)} cannot sync: {cell(why)}")
+    for table, waiting in status.waiting.items():
+        added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
+        until = "is fixed" if table in status.unusable else added
+        print(f"events held until table {cell(table)} {until}: {waiting}")
+
+
+def _print_file(file: AdoptedFileView) -> None:
+    counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
+    print(", ".join([f"adopted {printable(file.database)}: {pluralize(len(file.tables), 'table')}", *counts]))
+    for table, why in file.local.items():
+        print(f"  table {cell(table)} stays local: {printable(why)}")
+    if file.problem:
+        print(f"  not current: {printable(file.problem)}")
+
+
 def _print(status: Status) -> None:
     running = f"running, process {status.pid}, UDP port {status.port}" if status.running else "not running"
     role = "retired from" if status.retired else f"{status.role} of"
@@ -49,19 +67,9 @@ def _print(status: Status) -> None:
     shown = f"{'at least ' if status.rows_more else ''}{pluralize(status.rows, 'row')}"
     events = pluralize(status.events, "event")
     print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} held")
-    for table, why in status.unusable.items():
-        print(f"table {cell(table)} cannot sync: {cell(why)}")
-    for table, waiting in status.waiting.items():
-        added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
-        until = "is fixed" if table in status.unusable else added
-        print(f"events held until table {cell(table)} {until}: {waiting}")
+    _print_table_problems(status)
     for file in status.files:
-        counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
-        print(", ".join([f"adopted {printable(file.database)}: {pluralize(len(file.tables), 'table')}", *counts]))
-        for table, why in file.local.items():
-            print(f"  table {cell(table)} stays local: {printable(why)}")
-        if file.problem:
-            print(f"  not current: {printable(file.problem)}")
+        _print_file(file)
     conflicts = status.conflicts.certain + status.conflicts.possible
     if conflicts:
         possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""
