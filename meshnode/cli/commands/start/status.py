@@ -41,6 +41,15 @@ def _discovery(status: Status) -> str:
     return f"discovery: {printable(status.discovery)}{off}{without}"
 
 
+def _print_table_problems(status: Status) -> None:
+    for table, why in status.unusable.items():
+        print(f"table {cell(table)} cannot sync: {cell(why)}")
+    for table, waiting in status.waiting.items():
+        added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
+        until = "is fixed" if table in status.unusable else added
+        print(f"events held until table {cell(table)} {until}: {waiting}")
+
+
 def _print_file(file: AdoptedFileView) -> None:
     counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
     print(", ".join([f"adopted {printable(file.database)}: {pluralize(len(file.tables), 'table')}", *counts]))
@@ -58,12 +67,7 @@ def _print(status: Status) -> None:
     shown = f"{'at least ' if status.rows_more else ''}{pluralize(status.rows, 'row')}"
     events = pluralize(status.events, "event")
     print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} held")
-    for table, why in status.unusable.items():
-        print(f"table {cell(table)} cannot sync: {cell(why)}")
-    for table, waiting in status.waiting.items():
-        added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
-        until = "is fixed" if table in status.unusable else added
-        print(f"events held until table {cell(table)} {until}: {waiting}")
+    _print_table_problems(status)
     for file in status.files:
         _print_file(file)
     conflicts = status.conflicts.certain + status.conflicts.possible
