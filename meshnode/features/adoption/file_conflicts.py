@@ -67,7 +67,7 @@ class FileConflict(NamedTuple):
 
 def keep_value(tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int) -> None:
     """Record that only one of two concurrent values could be kept."""
-    conflict_id = _id(row, VALUE, column, ours.value, theirs.rank)
+    conflict_id = _id(tx, row, VALUE, column, ours.value, theirs.rank)
     if not _select(tx, "id = ?", conflict_id):
         _save(tx, conflict_id, row, Status.OPEN, _INACTIVE, now_ms, Detail(VALUE, ours, theirs, column))
 
@@ -76,7 +76,7 @@ def set_problem(
     tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
 ) -> None:
     """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept."""
-    conflict_id = None if detail is None else _id(row, detail.kind, detail.rival)
+    conflict_id = None if detail is None else _id(tx, row, detail.kind, detail.rival)
     known = {each.id: each for each in _select(tx, "table_no = ? AND key = ? AND active", *row)}
     for each in known.values():
         if each.id != conflict_id:
@@ -89,9 +89,8 @@ def set_problem(
     elif _encode(before.detail) != _encode(detail):
         _save(tx, conflict_id, row, before.status, active, before.recorded_ms, detail)
     else:
-        tx.execute(
-            "UPDATE meshnode_file_conflicts SET active = ?1 WHERE id = ?2 AND active <> ?1", (active, conflict_id)
-        )
+        sql = "UPDATE meshnode_file_conflicts SET active = ? WHERE id = ? AND active <> ?"
+        tx.execute(sql, (active, conflict_id, active))
 
 
 def set_status(tx: Tx, conflict_id: bytes, status: Status) -> None:
@@ -118,7 +117,7 @@ def find_by_prefix(tx: Tx, text: str) -> list[FileConflict]:
 
 def page(tx: Tx, *, table_no: int | None, everything: bool, limit: int) -> list[FileConflict]:
     """Return the latest conflicts, newest first. Closed ones are included only with `everything`."""
-    where = "(?1 OR status = 'open') AND (?2 IS NULL OR table_no = ?2) ORDER BY change DESC LIMIT ?3"
+    where = "(? OR status = 'open') AND table_no = coalesce(?, table_no) ORDER BY change DESC LIMIT ?"
     return _select(tx, where, everything, table_no, limit)
 
 
@@ -132,8 +131,10 @@ def count_open(tx: Tx) -> int:
     return int(tx.execute("SELECT count(*) FROM meshnode_file_conflicts WHERE status = 'open'").fetchone()[0])
 
 
-def _id(row: RowId, *parts: Any) -> bytes:
-    return blake3_256(_encode([*row, *parts]))[:ID_BYTES]
+def _id(tx: Tx, row: RowId, *parts: Any) -> bytes:
+    """Derive an ID that is the same on every device."""
+    table = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", row[:1]).fetchone()
+    return blake3_256(_encode([*table, row[1], *parts]))[:ID_BYTES]
 
 
 def _next_change(tx: Tx) -> int:

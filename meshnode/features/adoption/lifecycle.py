@@ -28,6 +28,7 @@ from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
 from meshnode.store.tables.definition import quote
@@ -100,11 +101,8 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     )
 
     def job(context: Context, tx: Tx) -> Proposal:
-        if (
-            store_mesh is not None
-            and (store_mesh != context.mesh_id or Home(path.parent, Config()).founded)
-            and not known
-        ):
+        is_foreign = store_mesh != context.mesh_id or Home(path.parent, Config()).founded
+        if store_mesh is not None and is_foreign and known is None:
             raise StoreError(f"the database {path} belongs to another node: release it there first")
         primary = options.primary or (options.schema == "main" and adopted_files.primary(tx) is None)
         if not is_store:
@@ -113,21 +111,15 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         state = active.state if active else FileState(pristine=not setup.has_traces(catalog))
         if added:
             state.existing, state.modified_ms = Existing.ASK, app_file.modified_ms(path)
-            state.awaits_peer |= _has_joined(context)
-        if active is None and context.mesh_id in (store_mesh, stamp and stamp.mesh_id):
-            state.existing, state.awaits_peer = Existing.COPY, True
-        elif active is None and known is not None:
-            state.existing, state.released_ms = Existing.RELEASED, known.state.released_ms
+            state.awaits_peer |= _may_be_behind(context, tx, [entries[name] for name in added])
+        if active is None:
+            _note_origin(state, known, was_adopted=context.mesh_id in (store_mesh, stamp and stamp.mesh_id))
         state.existing, state.local = request.existing or state.existing, local
         numbered = [table for table in tables if entries[table.name].name != plain_name(entries[table.name].name)]
-        return Proposal(
-            replace(options, primary=primary),
-            state,
-            sorted(entry.text for entry in entries.values()),
-            [(entries[name].schema, entries[name].name) for name in request.tables or names],
-            _changes(catalog, journal, tables, numbered),
-            is_new=active is None,
-        )
+        texts = sorted(entry.text for entry in entries.values())
+        asked = [(entries[name].schema, entries[name].name) for name in request.tables or names]
+        changes = _changes(catalog, journal, tables, numbered)
+        return Proposal(replace(options, primary=primary), state, texts, asked, changes, is_new=active is None)
 
     return host.transact(job)
 
@@ -261,19 +253,30 @@ def _old_store_mesh(db: sqlite3.Connection, path: Path) -> bytes | None:
     return meta.read(tx, meta.MESH_ID)  # type: ignore[no-any-return]
 
 
-def _has_joined(context: Context) -> bool:
+def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> bool:
+    """Return whether other devices may have newer rows: this one joined the mesh, or has seen their events."""
     members = sorted(context.membership.members(), key=lambda member: (member.admitted_at, member.site))
-    return bool(members) and members[0].site != context.site
+    held = {no for (no,) in tx.execute("SELECT table_no FROM meshnode_held")}
+    return any(member.site != context.site for member in members[:1]) or any(entry.no in held for entry in entries)
+
+
+def _note_origin(state: FileState, released: AdoptedFile | None, *, was_adopted: bool) -> None:
+    """A file that has been in this mesh before is a copy of its data, so the user need not be asked."""
+    if was_adopted:
+        state.existing, state.awaits_peer = Existing.COPY, True
+    elif released is not None:
+        state.existing, state.released_ms = Existing.RELEASED, released.state.released_ms
 
 
 def _changes(catalog: Catalog, journal: str, tables: Sequence[AppTable], numbered: Sequence[AppTable]) -> list[str]:
     unwatched = [table for table in tables if not setup.is_watched(catalog, table)]
     lacking = [table.name for table in numbered if setup.lacks_autoincrement(table)]
+    renumbered = [table for table in numbered if table in unwatched]
     changes = {
         "switch to WAL mode": journal != "wal",
         f"add the tables {app_file.NOTES} and {app_file.POSITION}": ("table", app_file.NOTES) not in catalog,
-        f"add four capture triggers to each of {pluralize(len(unwatched), 'table')}": unwatched,
+        f"add capture triggers to {pluralize(len(unwatched), 'table')}": unwatched,
         f"add AUTOINCREMENT to {', '.join(lacking)}": lacking,
-        f"take new ids from this device's blocks in {pluralize(len(numbered), 'table')}": numbered,
+        f"take new ids from this device's blocks in {pluralize(len(renumbered), 'table')}": renumbered,
     }
     return [text for text, applies in changes.items() if applies]

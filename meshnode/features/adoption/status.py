@@ -16,7 +16,7 @@ from meshnode.store.tables.adopted_files import AdoptedFile
 MAX_COUNTED: Final = 10_000
 UNSIGNED: Final = "some SQL writes are not signed yet: run the node"
 _LOCKED: Final = "is locked by another program"
-_OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?1)"
+_OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?)"
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
@@ -95,7 +95,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         schema=file.options.schema,
         tables=[name for name in file.options.tables if name not in file.state.local],
         local=file.state.local,
-        unsigned=count("SELECT 1 FROM meshnode_unsigned WHERE file_no = ?1"),
+        unsigned=count("SELECT 1 FROM meshnode_unsigned WHERE file_no = ?"),
         pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {_OF_FILE}"),  # noqa: S608
         problem=file.state.problem,
     )

@@ -52,8 +52,8 @@ def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int,
 
 def remove_file_conflicts(tx: Tx, table_no: int, key_bytes: bytes) -> None:
     """Delete an adopted file's conflicts that have the row's values: its own, and those of rows that it displaced."""
-    sql = "DELETE FROM meshnode_file_conflicts WHERE table_no = ?1 AND (key = ?2 OR instr(detail, ?2))"
-    tx.execute(sql, (table_no, key_bytes))
+    sql = "DELETE FROM meshnode_file_conflicts WHERE table_no = ? AND (key = ? OR instr(detail, ?))"
+    tx.execute(sql, (table_no, key_bytes, key_bytes))
 
 
 def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> list[Stream]:

@@ -117,10 +117,10 @@ def has_old_adoption(tx: Queryable) -> bool:
 def has_old_unsigned(tx: Queryable, table_no: int) -> bool:
     """Return whether such a store has yet to sign or scan some rows of a table."""
     sql = (
-        "SELECT 1 FROM meshnode_captured WHERE table_no = ?1"
-        " UNION ALL SELECT 1 FROM meshnode_adopted WHERE table_no = ?1 AND looked NOT NULL LIMIT 1"
+        "SELECT 1 FROM meshnode_captured WHERE table_no = ?"
+        " UNION ALL SELECT 1 FROM meshnode_adopted WHERE table_no = ? AND looked NOT NULL LIMIT 1"
     )
-    return tx.execute(sql, (table_no,)).fetchone() is not None
+    return tx.execute(sql, (table_no, table_no)).fetchone() is not None
 
 
 def primary(tx: Queryable) -> AdoptedFile | None:
@@ -132,8 +132,8 @@ def save(tx: Tx, path: str, options: FileOptions, state: FileState) -> AdoptedFi
     """Add a file or replace its options and state."""
     tx.manifest_touched = True
     ((no,),) = tx.execute(
-        "INSERT INTO meshnode_files (path, options, state) VALUES (?1, ?2, ?3)"
-        " ON CONFLICT DO UPDATE SET options = ?2, state = ?3 RETURNING no",
+        "INSERT INTO meshnode_files (path, options, state) VALUES (?, ?, ?)"
+        " ON CONFLICT DO UPDATE SET options = excluded.options, state = excluded.state RETURNING no",
         (path, msgspec.msgpack.encode(options), msgspec.msgpack.encode(state)),
     ).fetchall()
     return AdoptedFile(no, path, options, state)

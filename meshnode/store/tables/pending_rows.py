@@ -43,8 +43,9 @@ def count_event(tx: Tx, site: bytes, hlc: Hlc, mark: Mark, row: RowId, now_ms: i
     """Record that an event of a changeset arrived. A changeset is listed only while it is incomplete."""
     add(tx, [row], mark.changeset)
     ((missing,),) = tx.execute(
-        "INSERT INTO meshnode_changesets VALUES (?1, 1, ?2, ?3, ?4) ON CONFLICT DO UPDATE SET"
-        " seen = seen + 1, total = coalesce(total, ?2), newest = max(newest, ?3), seen_ms = ?4 RETURNING total - seen",
+        "INSERT INTO meshnode_changesets VALUES (?, 1, ?, ?, ?) ON CONFLICT DO UPDATE SET seen = seen + 1,"
+        " total = coalesce(total, excluded.total), newest = max(newest, excluded.newest), seen_ms = excluded.seen_ms"
+        " RETURNING total - seen",
         (mark.changeset, mark.place + 1 if mark.last else None, clock_bytes(hlc, site), now_ms),
     ).fetchall()
     if missing is not None and missing <= 0:
@@ -86,8 +87,8 @@ def overlapping(tx: Tx, changeset: bytes) -> list[bytes]:
     """Return the other changesets that wrote one of a changeset's queued rows."""
     found = tx.execute(
         "SELECT DISTINCT other.changeset FROM meshnode_pending AS own CROSS JOIN meshnode_pending AS other"
-        " USING (table_no, key) WHERE own.changeset = ?1 AND own.changeset <> x'' AND other.changeset NOT IN (?1, x'')",
-        (changeset,),
+        " USING (table_no, key) WHERE own.changeset = ? AND own.changeset <> x'' AND other.changeset NOT IN (?, x'')",
+        (changeset, changeset),
     )
     return [each for (each,) in found]
 

@@ -27,6 +27,7 @@ LEDGERS: Final = frozenset(
         *("django_migrations", "alembic_version", "migratehistory", "_yoyo_migration", "_yoyo_log", "_yoyo_version"),
         *("_sqlx_migrations", "__diesel_schema_migrations", "_prisma_migrations", "flyway_schema_history"),
         *("schema_migrations", "ar_internal_metadata", "_sqlite_migrations", "knex_migrations", "goose_db_version"),
+        "migrations",
         *("__drizzle_migrations", "__efmigrationshistory", "room_master_table", "sequelizemeta"),
     )
 )

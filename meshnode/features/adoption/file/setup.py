@@ -118,19 +118,18 @@ def uninstall(db: sqlite3.Connection) -> None:
     drop_triggers(db)
     for name in _OWN_TABLES:
         db.execute(f"DROP TABLE IF EXISTS main.{name}")
-    edited = "FROM sqlite_master WHERE type = 'table' AND instr(sql, ?1)"
+    edited = "FROM sqlite_master WHERE type = 'table' AND instr(sql, ?)"
     if not db.execute(f"SELECT 1 {edited}", (AUTOINCREMENT,)).fetchall():
         return
     db.execute(f"DELETE FROM sqlite_sequence WHERE name IN (SELECT name {edited})", (AUTOINCREMENT,))  # noqa: S608
     with _editing_schema(db):
-        db.execute("UPDATE sqlite_master SET sql = replace(sql, ?1, '') WHERE instr(sql, ?1)", (AUTOINCREMENT,))
+        db.execute("UPDATE sqlite_master SET sql = replace(sql, ?, '') WHERE instr(sql, ?)", (AUTOINCREMENT,) * 2)
     definitions = db.execute("SELECT sql FROM sqlite_master WHERE type = 'table'").fetchall()
     if all(isinstance(sql, str) and not sql_text.has_keyword(sql, "AUTOINCREMENT") for (sql,) in definitions):
         with _editing_schema(db):  # SQLite refuses to drop this table under its own name
             db.execute(
-                "UPDATE sqlite_master SET name = ?1, tbl_name = ?1, sql = 'CREATE TABLE ' || ?1 || '(name, seq)'"
-                " WHERE name = 'sqlite_sequence'",
-                ("meshnode_sequence",),
+                "UPDATE sqlite_master SET name = 'meshnode_sequence', tbl_name = 'meshnode_sequence',"
+                " sql = 'CREATE TABLE meshnode_sequence (name, seq)' WHERE name = 'sqlite_sequence'"
             )
         db.execute("DROP TABLE meshnode_sequence")
 

@@ -138,8 +138,8 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
 
 def has_events(tx: Tx, table_no: int | None) -> bool:
     """Return whether any device has written to a replicated table."""
-    sql = "SELECT 1 FROM meshnode_rows WHERE table_no = ?1 UNION ALL SELECT 1 FROM meshnode_held WHERE table_no = ?1"
-    return tx.execute(sql, (table_no,)).fetchone() is not None
+    sql = "SELECT 1 FROM meshnode_rows WHERE table_no = ? UNION ALL SELECT 1 FROM meshnode_held WHERE table_no = ?"
+    return tx.execute(sql, (table_no, table_no)).fetchone() is not None
 
 
 def with_other_key_form(tx: Tx, tables: Iterable[BoundTable]) -> list[BoundTable]:
