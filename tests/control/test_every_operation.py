@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -94,6 +95,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         await _log(b, ask, tmp_path)
         await _settings(ask)
         await _pairing(ask)
+        await _adoption(ask, tmp_path / "app.db")
         await _members(ask)
         missing = {each.name for each in ROUTES.values()} - ask.asked
     assert missing == {"decide", "nearby-answer", "resume"}  # need another device or a copy; see below
@@ -174,6 +176,14 @@ async def _pairing(ask: Asker) -> None:
     await ask("nearby-open", ttl_ms=60_000)
     assert (await ask("nearby"))["state"] == "open"
     await ask("nearby-close")
+
+
+async def _adoption(ask: Asker, file: Path) -> None:
+    with closing(sqlite3.connect(file)) as db:
+        db.executescript("CREATE TABLE songs (id INTEGER PRIMARY KEY, title); INSERT INTO songs VALUES (1, 'a')")
+    await ask("adopt-file", file=str(file))
+    await ask("adopted-files")
+    await ask("release-file", file=str(file))
 
 
 async def _members(ask: Asker) -> None:

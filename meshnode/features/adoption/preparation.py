@@ -58,7 +58,11 @@ class Preparation:
                     db.execute(sql)
             raise FileChangedError
         if not expected:
-            sign_captured()  # from the file that was here before
+            if not session.tables:  # the node has just started
+                matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
+                self._bind([table for table in tables if table.name in matched], [], {**others, **local})
+            if not session.is_matching:
+                sign_captured()  # from the file that was here before
             session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp))
         unwatched = [table.name for table in tables if expected and not setup.is_watched(catalog, table)]
         self._bind(tables, unwatched, {**others, **local})

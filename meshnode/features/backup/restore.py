@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import secrets
 import tempfile
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from msgspec.structs import asdict
@@ -61,32 +62,41 @@ def restore(
     if not isinstance(home, Home):  # its present settings may be unreadable
         home = Home(default_home() if home is None else path_of(home, "home"), Config(), passphrase=passphrase)
     secret = home.passphrase if passphrase is None else Passphrase(passphrase)
+    with (
+        _explain_errors(path, home),
+        open_input(path) as stream,
+        scratch_folder(_staging_folder(home.path, dry_run=dry_run)) as scratch,
+    ):
+        if not (force or dry_run):
+            require_empty(home)  # before the long work
+        archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
+        keys = secret if archive.kind == EXPORT else home.passphrase
+        staged = Home(scratch, passphrase=keys, encrypt=home.encrypt)
+        key, setting = unpack(staged, archive, path, progress)
+        store = database_of(staged, key)  # before its setting changes
+        events = _check(staged, store, progress)
+        chosen = str(database_path(database) or "")
+        # A dry run shows what the command must do to succeed.
+        replacing = force or (dry_run and bool(files_in_the_way(home, ())))
+        placement = place(staged, store, home, setting, chosen, force=replacing)
+        _resume(staged, store, key, archive.manifest.created_ms)
+        replaced = files_in_the_way(home, placement.moves.values())
+        kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
+        return RestoreView(
+            **asdict(_describe(path, stream.tell(), archive, key, staged.config.name, events, placement)),
+            home=str(home.path),
+            database=str(placement.database),
+            dry_run=dry_run,
+            replaced=list(map(str, replaced)),
+            kept=list(map(str, kept)),
+            unchanged=placement.unchanged,
+        )
+
+
+@contextmanager
+def _explain_errors(path: Path, home: Home) -> Iterator[None]:
     try:
-        with open_input(path) as stream, scratch_folder(_staging_folder(home.path, dry_run=dry_run)) as scratch:
-            if not (force or dry_run):
-                require_empty(home)  # before the long work
-            archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
-            keys = secret if archive.kind == EXPORT else home.passphrase
-            staged = Home(scratch, passphrase=keys, encrypt=home.encrypt)
-            key, setting = unpack(staged, archive, path, progress)
-            store = database_of(staged, key)  # before its setting changes
-            events = _check(staged, store, progress)
-            chosen = str(database_path(database) or "")
-            # A dry run shows what the command must do to succeed.
-            replacing = force or (dry_run and bool(files_in_the_way(home, ())))
-            placement = place(staged, store, home, setting, chosen, force=replacing)
-            _resume(staged, store, key, archive.manifest.created_ms)
-            replaced = files_in_the_way(home, placement.moves.values())
-            kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
-            return RestoreView(
-                **asdict(_describe(path, stream.tell(), archive, key, staged.config.name, events, placement)),
-                home=str(home.path),
-                database=str(placement.database),
-                dry_run=dry_run,
-                replaced=list(map(str, replaced)),
-                kept=list(map(str, kept)),
-                unchanged=placement.unchanged,
-            )
+        yield
     except (CodecError, DamagedError) as error:
         reason = error if isinstance(error, CodecError) else "the database in it is damaged"
         raise BackupError(f"{path} is not a usable backup, and nothing was changed: {reason}") from error

@@ -126,8 +126,11 @@ def remember_token(tx: Tx, table_no: int, plain_key: bytes, token: int) -> None:
 
 def take_tokens(tx: Tx, table_no: int, plain_key: bytes) -> list[int]:
     """Remove and return the tokens of the forgotten rows with this plain id."""
-    sql = "DELETE FROM meshnode_forgotten WHERE table_no = ? AND length(key) = 40 AND substr(key, 1, 32) = ? RETURNING key"
-    found = tx.execute(sql, (table_no, blake3_256(plain_key))).fetchall()
+    found = tx.execute(
+        "DELETE FROM meshnode_forgotten WHERE table_no = ? AND length(key) = 40 AND substr(key, 1, 32) = ?"
+        " RETURNING key",
+        (table_no, blake3_256(plain_key)),
+    ).fetchall()
     return [int.from_bytes(entry[32:], "big", signed=True) for (entry,) in found]
 
 

@@ -110,7 +110,8 @@ def test_functions_of_the_application_never_hide_a_row(tmp_path):
     for device in mesh:
         device.functions["fold"] = str.lower
         device.do(
-            """CREATE TABLE t (id TEXT PRIMARY KEY, v CHECK (fold(v) <> ''), folded DEFAULT (fold('X'))); CREATE TABLE log (line);
+            """CREATE TABLE t (id TEXT PRIMARY KEY, v CHECK (fold(v) <> ''), folded DEFAULT (fold('X')));
+            CREATE TABLE log (line);
             CREATE TRIGGER synced AFTER INSERT ON t BEGIN UPDATE t SET folded = fold(NEW.v) WHERE id = NEW.id; END;
             CREATE TRIGGER local AFTER INSERT ON t BEGIN INSERT INTO log VALUES (fold(NEW.v)); END"""
         )

@@ -3,6 +3,7 @@
 import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
+from meshnode.features.adoption.sync import signing
 from meshnode.features.retention import eviction
 
 SCHEMA = """CREATE TABLE p (id {key} PRIMARY KEY, name UNIQUE, v);
@@ -96,13 +97,14 @@ def test_merging_asks_about_columns_that_look_like_references(tmp_path):
     a, b = devices(tmp_path)
     for device, name in ((a, "a"), (b, "b")):
         device.do(
-            "CREATE TABLE albums (id INTEGER PRIMARY KEY, name); CREATE TABLE items (id INTEGER PRIMARY KEY, album_id INT, name)"
+            "CREATE TABLE albums (id INTEGER PRIMARY KEY, name);"
+            "CREATE TABLE items (id INTEGER PRIMARY KEY, album_id INT, name)"
         )
         device.do(f"INSERT INTO albums VALUES (1, '{name}'); INSERT INTO items VALUES (1, 1, '{name}')")
     a.adopt()
     b.receive(a)
     b.adopt(existing="merge")
-    assert "--reference items.album_id=albums" in b.settle(strict=False)
+    assert "--reference items.album_id=TABLE" in b.settle(strict=False)
     b.adopt(references={"items.album_id": "albums"})
     assert agreed(
         [a, b], "SELECT albums.name, items.name FROM albums JOIN items ON album_id = albums.id ORDER BY 1"
@@ -120,7 +122,8 @@ def test_a_file_that_is_put_back_keeps_newer_work_and_its_own_new_writes(key, so
     if source == "stripped":
         a.do("DROP TABLE meshnode_position")
     a.do(
-        "UPDATE p SET name = 'renamed' WHERE id = 1; DELETE FROM p WHERE id = 9; INSERT INTO p VALUES (5, 'after', 'new')"
+        "UPDATE p SET name = 'renamed' WHERE id = 1; DELETE FROM p WHERE id = 9;"
+        "INSERT INTO p VALUES (5, 'after', 'new')"
     )
     assert agreed([a, b], PARENTS) == [("added", "new"), ("after", "new"), ("renamed", "new"), ("same", "old")]
 
@@ -147,6 +150,19 @@ def test_a_write_to_a_restored_file_keeps_the_value_that_the_file_never_saw(tmp_
         a.do(f"INSERT INTO p VALUES (1, '{name}', 0)")
         assert agreed([a, b], "SELECT name FROM p") == [(name,)]
     assert [each.detail.second.value for each in a.conflicts()] == ["before"]
+
+
+@keys
+def test_captured_writes_are_signed_if_the_file_is_restored_while_the_node_is_stopped(key, tmp_path, monkeypatch):
+    a, b = adopted(tmp_path, SCHEMA.format(key=key), ROWS)
+    backup = a.back_up()
+    a.do(CHANGES)
+    with monkeypatch.context() as patch:
+        patch.setattr(signing, "sign", lambda _workspace: (0, 0, True))
+        a.copy.step()
+    a.put_back(backup)
+    a.restart()
+    assert agreed([a, b], PARENTS) == NEWER
 
 
 def test_a_backup_from_before_adoption_is_adopted_again(tmp_path):

@@ -13,7 +13,8 @@ DECLARED = """CREATE TABLE album (id INTEGER PRIMARY KEY, title);
 CREATE TABLE item (id INTEGER PRIMARY KEY, name, album_id REFERENCES album);
 CREATE TABLE cover (album_id INTEGER PRIMARY KEY REFERENCES album, picture)"""
 UNDECLARED = DECLARED.replace("album_id REFERENCES album", "album_id INTEGER")
-ALBUMS = "SELECT title, name, picture FROM album JOIN item ON item.album_id = album.id JOIN cover USING (album_id) ORDER BY 1"
+ALBUMS = """SELECT title, name, picture FROM album
+JOIN item ON item.album_id = album.id JOIN cover USING (album_id) ORDER BY 1"""
 
 
 def add_album(device, title, album_id=None):
@@ -88,7 +89,7 @@ def test_a_collision_pauses_the_file_if_an_undeclared_reference_may_be_affected(
     add_album(a, "older", 7)
     add_album(b, "younger", 7)
     sync(a, b, strict=False)
-    assert "--reference item.album_id=album" in b.settle(strict=False)
+    assert "--reference item.album_id=TABLE" in b.settle(strict=False)
     assert (a.query(ALBUMS), b.query(ALBUMS)) == (whole("older"), whole("younger"))
     for device in (a, b):
         device.adopt(references={"item.album_id": "album"})

@@ -46,7 +46,8 @@ class Schema:
             for no, unique in enumerate(random.sample(UNIQUES, random.randint(0, 2))):
                 statements.append(f"CREATE UNIQUE INDEX u{at}_{no} ON t{at} {unique}")
         statements += [
-            f"CREATE TABLE j (a NOT NULL REFERENCES t0 {random.choice(ACTIONS[::2])}, b NOT NULL REFERENCES t1 ON DELETE CASCADE, PRIMARY KEY (a, b))",
+            f"CREATE TABLE j (a NOT NULL REFERENCES t0 {random.choice(ACTIONS[::2])},"
+            " b NOT NULL REFERENCES t1 ON DELETE CASCADE, PRIMARY KEY (a, b))",
             "CREATE TABLE total (n); INSERT INTO total VALUES (0)",
             "CREATE TRIGGER added AFTER INSERT ON t0 BEGIN UPDATE total SET n = n + 1; END",
             "CREATE TRIGGER removed AFTER DELETE ON t0 BEGIN UPDATE total SET n = n - 1; END",

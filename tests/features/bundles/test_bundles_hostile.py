@@ -239,7 +239,7 @@ def test_export_neither_overwrites_nor_leaves_partial_files(tmp_path: Path) -> N
 
 def test_export_removes_leftovers_of_a_killed_export(tmp_path: Path) -> None:
     killed, alive = (BundleWriter(tmp_path / name, force=False) for name in ("killed", "alive"))
-    killed._file._draft.file.close()  # as the OS does when a process exits
+    killed._file._temporary.file.close()  # as the OS does when a process exits
     assert len(list(tmp_path.iterdir())) == 2
     writer = BundleWriter(tmp_path / "next", force=False)
     assert len(list(tmp_path.iterdir())) == 2

@@ -58,7 +58,7 @@ async def test_yields_the_initial_result_and_each_change(node: LocalNode) -> Non
 
 
 async def test_unrelated_writes_do_not_rerun_the_query(node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    query = live_query.LiveQuery(node.storage.file, "SELECT id FROM t WHERE n = :n", {"n": 1}, dict)
+    query = live_query.LiveQuery([node.storage.file], "SELECT id FROM t WHERE n = :n", {"n": 1}, dict)
     runs = []
     run = query._run
     monkeypatch.setattr(query, "_run", lambda tx: runs.append(1) or run(tx))

@@ -97,7 +97,8 @@ def test_two_rows_can_swap_unique_values(tmp_path):
     [("ON DELETE CASCADE", [], []), ("ON DELETE SET NULL", [], [(None,)]), ("", [("kept",)], [(1,)])],
 )
 def test_a_parent_deleted_while_a_child_is_added(key, action, parents, children, tmp_path):
-    schema = f"CREATE TABLE p (id {key} PRIMARY KEY, name); CREATE TABLE c (id INTEGER PRIMARY KEY, p {key} REFERENCES p {action})"
+    schema = f"""CREATE TABLE p (id {key} PRIMARY KEY, name);
+    CREATE TABLE c (id INTEGER PRIMARY KEY, p {key} REFERENCES p {action})"""
     members = a, b, _ = adopted(tmp_path, schema, "INSERT INTO p VALUES (1, 'kept')", count=3)
     a.do("DELETE FROM p")
     b.do("INSERT INTO c (p) VALUES (1)")
@@ -137,7 +138,8 @@ def test_rows_that_refer_to_each_other_arrive(tmp_path):
     a, b = adopted(
         tmp_path,
         f"CREATE TABLE shop (id INTEGER PRIMARY KEY, boss NOT NULL REFERENCES staff {later});"
-        f"CREATE TABLE staff (id INTEGER PRIMARY KEY, shop NOT NULL REFERENCES shop {later}, mentor REFERENCES staff ON DELETE SET NULL)",
+        f"CREATE TABLE staff (id INTEGER PRIMARY KEY, shop NOT NULL REFERENCES shop {later},"
+        " mentor REFERENCES staff ON DELETE SET NULL)",
     )
     a.do("BEGIN; INSERT INTO shop VALUES (1, 2); INSERT INTO staff VALUES (2, 1, 2); COMMIT")
     assert agreed([a, b], "SELECT * FROM shop, staff") == [(1, 2, 2, 1, 2)]
