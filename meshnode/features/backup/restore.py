@@ -6,7 +6,7 @@ import os
 import secrets
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 
 from msgspec.structs import asdict
@@ -62,11 +62,7 @@ def restore(
     if not isinstance(home, Home):  # its present settings may be unreadable
         home = Home(default_home() if home is None else path_of(home, "home"), Config(), passphrase=passphrase)
     secret = home.passphrase if passphrase is None else Passphrase(passphrase)
-    with (
-        _explain_errors(path, home),
-        open_input(path) as stream,
-        scratch_folder(_staging_folder(home.path, dry_run=dry_run)) as scratch,
-    ):
+    with _explain_errors(path, home), open_input(path) as stream, _staging(home.path, dry_run=dry_run) as scratch:
         if not (force or dry_run):
             require_empty(home)  # before the long work
         archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
@@ -132,10 +128,10 @@ def _unlock(path: Path, secret: Passphrase, unseal: Unseal) -> bytes:
         raise IdentityError(f"cannot decrypt {path}: the passphrase is wrong, or the file is damaged") from error
 
 
-def _staging_folder(home: Path, *, dry_run: bool) -> Path:
-    """Return an existing folder on the home's file system, so that files can be renamed into place."""
+def _staging(home: Path, *, dry_run: bool) -> AbstractContextManager[Path]:
+    """Return a temporary folder on the home's file system, so that files can be renamed into place."""
     folder = next(each for each in (home, *home.parents) if each.exists())
-    return Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder
+    return scratch_folder(Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder)
 
 
 def _check(staged: Home, file: DatabaseFile, progress: Progress) -> int:

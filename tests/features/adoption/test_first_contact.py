@@ -153,6 +153,18 @@ def test_a_write_to_a_restored_file_keeps_the_value_that_the_file_never_saw(tmp_
 
 
 @keys
+def test_a_delete_in_a_restored_file_keeps_the_values_that_the_file_never_saw(key, tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key=key), ROWS)
+    backup = b.back_up()
+    a.do("UPDATE p SET v = 'new' WHERE id = 1")
+    sync(a, b)
+    b.put_back(backup)
+    b.do("DELETE FROM p WHERE id IN (1, 2)")
+    assert agreed([a, b], PARENTS) == [("same", "old")]
+    assert [each.detail.second.value["v"] for each in b.conflicts()] == ["new"]
+
+
+@keys
 def test_captured_writes_are_signed_if_the_file_is_restored_while_the_node_is_stopped(key, tmp_path, monkeypatch):
     a, b = adopted(tmp_path, SCHEMA.format(key=key), ROWS)
     backup = a.back_up()

@@ -195,8 +195,8 @@ def test_files_converge_and_no_row_is_lost(case, options, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "options"),
-    [(120, {}), (134, {"restores": True})],
-    ids=["kill-after-replace", "cycle-with-a-hidden-member"],
+    [(120, {}), (134, {"restores": True}), (150, {})],
+    ids=["kill-after-replace", "cycle-with-a-hidden-member", "rows-that-follow-a-circle"],
 )
 def test_seeds_that_once_failed(seed, options, tmp_path):
     run(tmp_path, seed, **options)

@@ -21,7 +21,8 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.store.tables.pending_rows import RowId
 
-_MAX_VISITS: Final = 200  # rows can outrank each other in a circle; after this many changes one of them stays hidden
+_MAX_CHANGES: Final = 200  # rows can outrank each other in a circle; after this many changes a row freezes and yields
+_CHANGES_AFTER_THAW: Final = 10
 _UNFIT: Final = (Hidden.DELETED, Hidden.INCOMPLETE, Hidden.INVALID)
 
 
@@ -47,6 +48,8 @@ class Visibility:
         self._assumed: list[RowId] = []
         self._refuted: set[RowId] = set()
         self._changes: Counter[RowId] = Counter()
+        self._frozen: set[RowId] = set()
+        self._thawed: set[RowId] = set()
 
     def update(self, rows: Iterable[RowId]) -> None:
         """Take these rows from the store, and decide them and all that depend on them."""
@@ -58,7 +61,7 @@ class Visibility:
                 stored = store_rows.load(self._tx, tables[row[0]], row[1])
                 self._waiting.pop(row, None)
                 self._decide(row, base, self._from_store(row, base, stored))
-        while self._waiting or self._refute():
+        while self._waiting or self._refute() or self._thaw():
             waiting, self._waiting = self._waiting, {}
             for row in sorted(waiting, key=lambda row: place[row[0]]):
                 if (base := base_rows.get(self._tx, row)) is not None:
@@ -73,6 +76,16 @@ class Visibility:
                 self._waiting[row] = None
         self._assumed.clear()
         return bool(self._waiting)
+
+    def _thaw(self) -> bool:
+        """Queue one frozen row, once. It may only have followed others that were changing, and those have stopped."""
+        if (row := min(self._frozen - self._thawed, default=None)) is None:
+            return False
+        self._frozen.remove(row)
+        self._thawed.add(row)
+        self._changes = Counter({row: _MAX_CHANGES - _CHANGES_AFTER_THAW})  # in a real circle, it freezes first
+        self._waiting[row] = None
+        return True
 
     def missing_parents(self, table: BoundTable, base: BaseRow) -> list[Reference]:
         """Return the foreign keys of a row that lead nowhere."""
@@ -125,15 +138,15 @@ class Visibility:
             for key, rival in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER)
             if key != row[1]
         }
-        settled = self._changes[row] > _MAX_VISITS
+        frozen = row in self._frozen
         winners = {
-            key: rival for key, rival in rivals.items() if settled or _outranks(table, (key, rival), (row[1], new))
+            key: rival for key, rival in rivals.items() if frozen or _outranks(table, (key, rival), (row[1], new))
         }
         if winners:
             key = min(winners, key=lambda key: (winners[key].order, key))
             return replace(new, hidden=_reason(table, winners[key], new), rival=key), {}
         if parents.missing:
-            if settled or row in self._refuted or not self._only_awaits_itself(row, new, parents.missing):
+            if frozen or row in self._refuted or not self._only_awaits_itself(row, new, parents.missing):
                 return replace(new, hidden=Hidden.ORPHAN), {}
             self._assumed.append(row)
         return new, rivals
@@ -214,6 +227,8 @@ class Visibility:
             return
         base_rows.replace(self._tx, row, before, after)
         self._changes[row] += 1
+        if self._changes[row] > _MAX_CHANGES:
+            self._frozen.add(row)
         moved = (old.hidden, old.rival, old.mapped) != (new.hidden, new.rival, new.mapped)
         claims = {*old.claims, *new.claims}
         if table.owner is not None and (old.mapped or new.mapped):
