@@ -94,8 +94,8 @@ class Device:
         self.settle(strict=False)
         return proposal
 
-    def release(self):
-        self.settle()
+    def release(self, *, strict=True):
+        self.settle(strict=strict)
         return lifecycle.release(self, self.path, self.transact(lambda _, tx: adopted_files.read_all(tx)[0]))
 
     def restart(self):

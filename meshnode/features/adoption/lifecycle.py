@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -62,7 +63,7 @@ class Proposal:
 
 
 def check_adoptable(path: Path) -> None:
-    """Raise unless the path is a plain SQLite database."""
+    """Raise unless the path is a plain SQLite database that is intact and writable."""
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
     if is_encrypted(path):
@@ -70,6 +71,11 @@ def check_adoptable(path: Path) -> None:
             f"{path} is encrypted or is not a database, and cannot be adopted; to replicate encrypted data, copy it "
             "into tables in the node's own database (`meshnode table add`)"
         )
+    if not (os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)):
+        raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
+    with app_file.open_file(path, _BUSY_S) as db:
+        if app_file.is_damaged(db):
+            raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
 
 
 def has_table(path: Path, name: str) -> bool:

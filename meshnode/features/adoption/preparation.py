@@ -29,6 +29,7 @@ class Preparation:
 
     def __init__(self, session: Session) -> None:
         self.warnings: list[str] = []
+        self.problem = ""  # why a table cannot become current
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None
         self._raised = False  # the sequences were just raised, even if the application has since chosen other ids
@@ -99,10 +100,10 @@ class Preparation:
                 self._prepared = None
             elif table.no not in self._mismatched:
                 self._mismatched.add(table.no)
-                sample = (
-                    "some devices adopted this table with `--own-numbers` and some without, so they do not sync it: "
-                    "release the file on one side, and adopt it again as the other did"
-                )
+                sample = f"some devices adopted table {table.app.name!r} with `--own-numbers` and some without"
+                if bindings.has_later_key_form(workspace.tx, table):
+                    way = "with" if table.token else "without"
+                    self.problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
                 workspace.notice("schema-drift", table, sample)
         return self._include_added_tables(workspace, present)
 
@@ -137,7 +138,8 @@ class Preparation:
             each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
         )
         if known.file_id and not matching:
-            state.existing, state.pristine = Existing.COPY, not setup.has_traces(catalog)
+            state.pristine = not setup.has_traces(catalog)
+            state.existing = Existing.REPLACED if state.pristine else Existing.COPY
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
             state.modified_ms = state.released_ms = 0

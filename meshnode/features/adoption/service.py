@@ -116,7 +116,10 @@ class AdoptionService:
             follower = self._follower(known)
             step = await follower.settle(math.inf)
             if step.is_error and await asyncio.to_thread(path.exists):
-                raise BusyError(f"{path} was not released, because its last changes could not be read: {step.problem}")
+                raise BusyError(
+                    f"{path} was not released, because its last changes could not be read: {step.problem}. To release "
+                    "it without them, move it away first"
+                )
             await self._stop_following(known.no)
             try:
                 tables = await host.run(lambda: lifecycle.release(host, path, known))

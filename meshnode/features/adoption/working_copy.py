@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meshnode.errors import BusyError, MeshError, StoreError
-from meshnode.features.adoption.file import app_file, id_blocks, setup, writer
+from meshnode.features.adoption.file import app_file, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.reading import FileReader
@@ -108,7 +108,7 @@ class WorkingCopy:
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
         waits = plan.delayed or plan.awaits_repair or session.has_deferred or bool(session.state.recount)
-        return Step(plan.more, AWAITS_CHANGESET if plan.delayed else "", waits)
+        return Step(plan.more, AWAITS_CHANGESET if plan.delayed else self._preparation.problem, waits)
 
     # --- Capture
 
@@ -183,13 +183,15 @@ class WorkingCopy:
         """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out."""
         session = self.session
         assert session.state.planned is not None
+        tables = [table.app for table in session.tables]
         if plan.edits:
-            writer.limit_triggers(db, [table.app for table in session.tables])
+            writer.limit_triggers(db, tables)
         if rejected := writer.write_edits(db, plan.edits):
             if rejected.keys() <= self._rejected.keys():
                 raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
             self._rejected.update(rejected)
             return False
+        local_children.follow_parents(db, plan.edits, tables)
         if app_file.last_note(db) != session.state.note:
             raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
         for table in session.numbered:

@@ -27,6 +27,7 @@ class Existing(StrEnum):
     ASK = "ask"
     COPY = "copy"  # an older copy: one id means one row
     MERGE = "merge"  # an unrelated database: one id may mean two rows
+    REPLACED = "replaced"  # a file that was never adopted has taken the place of the adopted one
     RELEASED = "released"  # a copy that was written without capture triggers
     CURRENT = "current"  # the file that the store was just moved out of
 

@@ -5,6 +5,7 @@ from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.features.adoption.sync import signing
 from meshnode.features.retention import eviction
+from meshnode.store.tables.adopted_files import Existing
 
 SCHEMA = """CREATE TABLE p (id {key} PRIMARY KEY, name UNIQUE, v);
 CREATE TABLE c (id INTEGER PRIMARY KEY, p {key} REFERENCES p, up REFERENCES c, v);"""
@@ -220,3 +221,36 @@ def test_the_node_recreates_its_dropped_tables(tmp_path):
     a.settle()
     a.do(CHANGES)
     assert agreed([a, b], PARENTS) == NEWER
+
+
+USERS = "CREATE TABLE users (id INTEGER PRIMARY KEY, name UNIQUE);"
+
+
+def test_a_recreated_file_is_not_taken_for_an_old_copy(tmp_path):
+    schema = USERS + "CREATE TABLE rights (id INTEGER PRIMARY KEY, user REFERENCES users, name);"
+    rows = "INSERT INTO users VALUES (1, '{}'); INSERT INTO rights VALUES (1, 1, '{}')"
+    a, b = adopted(tmp_path, schema, rows.format("guest", "read"))
+    b.path.unlink()
+    b.do(schema + rows.format("owner", "write"))
+    assert "--existing merge" in b.settle(strict=False)
+    b.adopt(existing=Existing.MERGE)
+    sql = "SELECT users.name, rights.name FROM users JOIN rights ON user = users.id ORDER BY 1"
+    assert agreed([a, b], sql) == [("guest", "read"), ("owner", "write")]
+
+
+def test_local_tables_follow_rows_that_are_renumbered_or_deleted(tmp_path):
+    a, b = devices(tmp_path)
+    local = """CREATE TABLE rights (user UNIQUE REFERENCES users ON DELETE CASCADE, name);
+    CREATE TABLE visits (user REFERENCES users (id) ON DELETE SET NULL);"""
+    a.do(USERS + local + "INSERT INTO users VALUES (1, 'x'), (2, 'y'), (3, 'other')")
+    b.do(USERS + local + "INSERT INTO users VALUES (1, 'y'), (2, 'x'), (3, 'z')")
+    b.do("INSERT INTO rights SELECT * FROM users; INSERT INTO visits VALUES (3)")
+    a.adopt()
+    b.receive(a)
+    b.adopt(existing=Existing.MERGE)
+    sync(a, b)
+    sql = "SELECT users.name, rights.name FROM rights LEFT JOIN users ON user = id ORDER BY 1"
+    assert b.query(sql) == [("x", "x"), ("y", "y"), ("z", "z")]
+    a.do("DELETE FROM users WHERE name = 'z'")
+    sync(a, b)
+    assert (b.query(sql), b.query("SELECT * FROM visits")) == ([("x", "x"), ("y", "y")], [(None,)])

@@ -3,7 +3,7 @@
 import pytest
 from support.engines import members
 from support.records import site_key
-from support.working_copies import adopted, agreed, sync
+from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.features.adoption.file.id_blocks import slot_of
@@ -142,3 +142,15 @@ def test_a_device_follows_the_key_form_that_the_mesh_uses(tmp_path):
     b.adopt()
     assert agreed([a, b], "SELECT * FROM t") == [(1, "one")]
     assert a.own_log()[0][1].key == {"id": 1}
+
+
+def test_the_later_of_two_key_forms_is_reported_until_its_device_adopts_again(tmp_path):
+    a, b = devices(tmp_path)
+    for device in (a, b):
+        device.do(f"CREATE TABLE t (id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES ({device.number}, 0)")
+        device.adopt(own_numbers=device is a)
+    sync(a, b, strict=False)
+    assert (a.settle(), "with `--own-numbers`" in b.settle(strict=False)) == ("", True)
+    b.release(strict=False)
+    b.adopt(own_numbers=True)
+    assert agreed([a, b], "SELECT id FROM t") == [(1,), (2,)]

@@ -4,6 +4,7 @@ import pytest
 from support.working_copies import adopted, agreed, devices
 
 from meshnode.errors import RegistrationError, StoreError
+from meshnode.features.adoption import lifecycle
 
 SCHEMA = "SELECT type, name, sql FROM sqlite_master ORDER BY 2"
 
@@ -87,3 +88,15 @@ def test_a_reserved_table_name_is_reported(name, tmp_path):
     with pytest.raises(StoreError, match=name):
         device.adopt()
     assert device.back_up() == before
+
+
+def test_a_damaged_or_read_only_file_is_refused(tmp_path, monkeypatch):
+    (device,) = devices(tmp_path, 1)
+    device.do("CREATE TABLE t (id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1)")
+    with monkeypatch.context() as patch:
+        patch.setattr("os.access", lambda *_: False)  # root ignores file modes
+        with pytest.raises(StoreError, match="read-only"):
+            lifecycle.check_adoptable(device.path)
+    device.put_back(device.back_up()[:4096] + b"\xff" * 4096)
+    with pytest.raises(StoreError, match=r"damaged|malformed"):
+        lifecycle.check_adoptable(device.path)

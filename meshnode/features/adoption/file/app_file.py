@@ -90,6 +90,16 @@ def schema_version(db: sqlite3.Connection) -> int:
     return int(db.execute("PRAGMA main.schema_version").fetchall()[0][0])
 
 
+def is_damaged(db: sqlite3.Connection) -> bool:
+    """Return whether the file's structure is broken. Rows that break the application's constraints do not count."""
+    try:
+        return any(str(line).startswith("***") for (line,) in db.execute("PRAGMA main.quick_check(1)").fetchall())
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
+            raise
+        return False  # the check needs the application's own code
+
+
 def modified_ms(path: Path) -> int:
     """Return when the file was last written. An empty WAL is created by merely opening it."""
     found = (each.stat() for each in (path, path.with_name(path.name + "-wal")) if each.exists())

@@ -27,6 +27,7 @@ class Edit(NamedTuple):
     before: Values | None
     after: Values | None
     moves: bool = False  # delete and insert it, because its key changes or another row takes its unique value
+    deleted: bool = False  # the row is gone from the store, and not merely hidden
 
 
 def limit_triggers(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:

@@ -142,6 +142,16 @@ def has_events(tx: Tx, table_no: int | None) -> bool:
     return tx.execute(sql, (table_no, table_no)).fetchone() is not None
 
 
+def has_later_key_form(tx: Tx, table: BoundTable) -> bool:
+    """Return whether the mesh used the table's other key form first. This scans the log."""
+    first = tx.execute(
+        "SELECT table_no FROM meshnode_log JOIN meshnode_tables ON no = table_no WHERE schema = ? AND name IN (?, ?)"
+        " ORDER BY physical, logical, id_prefix LIMIT 1",
+        (table.schema, plain_name(table.name), token_name(plain_name(table.name))),
+    ).fetchone()
+    return first is not None and first[0] != table.no
+
+
 def with_other_key_form(tx: Tx, tables: Iterable[BoundTable]) -> list[BoundTable]:
     """Return the tables for which events are held under the key form that this file does not use."""
     held = set(tx.execute("SELECT schema, name FROM meshnode_held JOIN meshnode_tables ON no = table_no"))
@@ -204,10 +214,8 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
         return f"{other[0]} has a table with the same name"
     destination = context.destination(tx, entry)
     if destination is None:
-        known = (
-            entry.no is not None
-            and tx.execute("SELECT shape FROM meshnode_tables WHERE no = ?", (entry.no,)).fetchone()[0]
-        )
+        sql = "SELECT shape FROM meshnode_tables WHERE schema = ? AND name IN (?, ?)"
+        known = any(shape for (shape,) in tx.execute(sql, (entry.schema, entry.name, token_name(entry.name))))
         return (
             "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
         )

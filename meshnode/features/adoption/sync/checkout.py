@@ -142,7 +142,8 @@ def _edits(
         table, (old, new) = workspace.tables[row[0]].app, shown[row]
         if old is None or new is None:
             if old or new:
-                edits.append(Edit(row, table, old.view if old else None, new.view if new else None))
+                views = (old.view if old else None, new.view if new else None)
+                edits.append(Edit(row, table, *views, deleted=after[row] is None))
         elif changed := differing(old.view, new.view, table.names):
             takes = any(held[row[0], claim] for claim in new.claims if claim not in old.claims)
             edits.append(Edit(row, table, old.view, new.view, takes or changed[0] in table.key_names))

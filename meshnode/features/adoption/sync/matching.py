@@ -170,7 +170,7 @@ class Matcher:
         if not keys:
             return {column: own[column], token_column: token}
         candidates = [key for key, _ in same if not self._is_other_row(key[token_column], inserted_ms)]
-        if existing is Existing.ASK and not inserted_ms:
+        if not inserted_ms and (existing is Existing.ASK or (existing is Existing.REPLACED and candidates)):
             raise QuestionError(
                 f"row {own[column]} of table {table.app.name!r} differs from the mesh's row with that id: run "
                 "`meshnode adopt` again with `--existing copy` if this file is an older copy of the same data, or with "
