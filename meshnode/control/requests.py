@@ -23,7 +23,7 @@ _FileName: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^\u0000]+$", max_
 
 _FIELD_TYPES: Final[Mapping[str, Any]] = {
     "file": _FileName,
-    "recovery": _FileName | None,  # a path, so that the key itself never crosses this API
+    "recovery": _FileName,  # a path, so that the key itself never crosses this API
     "ttl_ms": Annotated[int, msgspec.Meta(ge=0, le=2**53)],  # the expiry time must fit SQLite's integers
     "limit": int,  # clamped instead of rejected
     "setting": str,  # `set_policy` gives better errors for these two
@@ -69,6 +69,8 @@ def request_struct(operation: Operation) -> type[Arguments]:
             continue
         required = parameter.default is parameter.empty or _REQUIRED.get(operation.name) == name
         kind = _FIELD_TYPES.get(name) or _json_type(hints[name])
+        if name in _FIELD_TYPES and parameter.default is None:
+            kind |= None
         fields.append((name, kind, msgspec.NODEFAULT if required else parameter.default))
     title = _STRUCT_NAMES.get(operation.name, operation.name.title().replace("_", ""))
     return _define_struct(title if fields else "NoArguments", tuple(fields))
