@@ -138,7 +138,8 @@ class Matcher:
         stored = store_rows.load(workspace.tx, table, row[1])
         known = base_rows.get(workspace.tx, row) is not None
         if stored is not None and stored.state.exists and written_ms(stored.latest) <= at_ms and not known:
-            unseen = {name for name in table.app.columns if written_ms(stored.newest([name])) > self._synced_ms}
+            seen_ms = at_ms if self._state.existing is Existing.CURRENT else self._synced_ms
+            unseen = {name for name in table.app.columns if written_ms(stored.newest([name])) > seen_ms}
             had = {name: each for name, each in stored.values.items() if name not in unseen}  # others become a conflict
             base = BaseRow(had, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
             base_rows.replace(workspace.tx, row, None, base)
