@@ -81,13 +81,9 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> li
     """Show a hidden row instead of its rival, by making the rival's claim the later one. Neither row is lost."""
     detail, key = conflict.detail, conflict.detail.rival or b""
     rival = store_rows.load(workspace.tx, table, key)
-    cells = (
-        {}
-        if rival is None
-        else {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
-    )
     if rival is None:
         return []
+    cells = {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
     swapped = Detail(Hidden.UNIQUE, detail.second, detail.first, text=detail.text, rival=conflict.row[1])
     file_conflicts.set_problem(workspace.tx, (table.no, key), swapped, workspace.now_ms, status=Status.RESOLVED)
     if cells:

@@ -219,7 +219,7 @@ class WorkingCopy:
             try:
                 other.execute("VACUUM")
             except sqlite3.OperationalError as error:
-                if not str(error).startswith("no such"):  # then the overwritten row is all that can be erased
+                if not app_file.needs_application_code(error):  # otherwise only the row itself can be erased
                     raise
         if db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]:
             raise BusyError(f"a forgotten row remains in old pages while another program reads {self._path}")

@@ -90,6 +90,11 @@ def schema_version(db: sqlite3.Connection) -> int:
     return int(db.execute("PRAGMA main.schema_version").fetchall()[0][0])
 
 
+def needs_application_code(error: sqlite3.OperationalError) -> bool:
+    """Return whether a statement failed for lack of a function, collation or module that the application provides."""
+    return str(error).startswith("no such")
+
+
 def is_damaged(db: sqlite3.Connection) -> bool:
     """Return whether the file's structure is broken. Rows that break the application's constraints do not count."""
     try:

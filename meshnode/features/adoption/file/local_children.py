@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
+from meshnode.features.adoption.file.app_file import needs_application_code
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.file.writer import Edit
@@ -37,7 +38,7 @@ def follow_parents(db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequen
                 name = key.parent_columns[0]
                 _renumber(db, key, [(old[name], new[name]) for old, new in changes if new and old[name] != new[name]])
         except sqlite3.OperationalError as error:
-            if not str(error).startswith("no such"):  # only the application has the code to write this table
+            if not needs_application_code(error):
                 raise
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from meshnode.features.adoption.file import sql_text
-from meshnode.features.adoption.file.app_file import placeholder
+from meshnode.features.adoption.file.app_file import needs_application_code, placeholder
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
@@ -98,7 +98,7 @@ def _compile_error(db: sqlite3.Connection, table: str) -> str:
         try:
             db.execute(f"EXPLAIN {sql}").fetchall()
         except sqlite3.OperationalError as error:
-            if str(error).startswith("no such"):
+            if needs_application_code(error):
                 return str(error)
     return ""
 
