@@ -1,0 +1,91 @@
+"""The signed statements of feature `schema`: how a member defines a table, and the version of its adopted files.
+
+They describe their signer's tables only. A mesh's view of a table is derived from the statements of all members.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+import msgspec
+
+from meshnode.model.hlc import ZERO, Hlc
+
+STEP_BYTES: Final = 6
+MAX_STEPS: Final = 2048
+
+
+class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One column. Only the tables of adopted files have the fields after `former_names`."""
+
+    name: str
+    type: str = ""
+    former_names: tuple[str, ...] = ()  # events may name the column by any of these
+    not_null: bool = False
+    default: Any = None  # a column value, never an expression
+    filler: Any = None  # the value that a migration gave to the existing rows when it added the column
+    rewritten_by: tuple[bytes, ...] = ()  # the ids of the versions whose migrations rewrote its values
+
+
+class ForeignKey(msgspec.Struct, frozen=True):
+    """A reference from an adopted table to another table of its file."""
+
+    columns: tuple[str, ...]
+    parent: str
+    parent_columns: tuple[str, ...]
+    on_delete: str
+
+
+class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How an adopted file has a table."""
+
+    file: int  # the signer's number for the file, as in `VersionChange`
+    name: str  # differs from the replicated name once the application has renamed the table
+    rowid_key: bool = False
+    uniques: tuple[tuple[str, ...], ...] = ()
+    references: tuple[ForeignKey, ...] = ()
+
+
+class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A table as its signer has it. It replaces the signer's earlier definitions of the table.
+
+    The names are those in events, so a token-keyed table has its token and reference cells too (profile §5.10).
+    """
+
+    schema: str
+    table: str
+    key: tuple[ColumnDefinition, ...]
+    columns: tuple[ColumnDefinition, ...]
+    file: FileTable | None = None
+    removed: bool = False  # the signer no longer has the table
+    issued: Hlc = ZERO
+
+
+class FileVersion(msgspec.Struct, frozen=True):
+    """The migrations that have run on a file."""
+
+    number: int = 0  # PRAGMA user_version
+    steps: tuple[bytes, ...] = ()  # sorted hashes of the migration names in the file's ledgers
+    label: str = ""  # for people; it plays no part in comparisons
+
+
+class VersionChange(msgspec.Struct, frozen=True):
+    """Says that the events which a file's tables get from now on are written at this version."""
+
+    file: int
+    version: FileVersion | None  # None if the user has turned version checks off
+    after: Hlc  # the signer's clock before the first such event
+    migrated: bool  # the file was migrated from its previous version, rather than adopted or replaced
+    issued: Hlc = ZERO
+
+
+SchemaBody: TypeAlias = TableDefinition | VersionChange
+
+B = TypeVar("B", bound=SchemaBody)
+
+
+class Published(NamedTuple, Generic[B]):
+    """A verified statement and its signer."""
+
+    site: bytes
+    body: B
