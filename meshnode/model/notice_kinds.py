@@ -35,6 +35,7 @@ _ROWS: Final = {
     "partial",
     "resurrected",
     "schema-drift",
+    "schema-limit",
     "table-unusable",
     "unreadable-state",
     "unsigned",

@@ -7,17 +7,19 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from meshnode import limits
 from meshnode.codec.cose import Envelope, check_signature
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError, MalformedError
 from meshnode.model.hlc import beyond_skew
 from meshnode.model.introduction import evaluate_records_untrusted, introduction, retirement_proof
 from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import Record, Retirement, Void, parse_record_untrusted, split_record_untrusted
+from meshnode.model.schema_codec import is_schema_record
 from meshnode.store.log import records as rows
 from meshnode.store.sqlite.database import Tx
 
@@ -80,11 +82,17 @@ def accept_own_retirement_untrusted(context: Context, tx: Tx, records: Sequence[
 
 
 def add_records(context: Context, tx: Tx, records: Sequence[bytes], *, peer: bytes | None) -> RecordsOutcome:
-    """Store records from a peer (None for this node) and apply any resulting membership change."""
+    """Store records from a peer (None for this node) and apply any resulting membership change.
+
+    Schema records are stored last, because the others may admit their signers.
+    """
     batch = _Batch(context, tx, peer)
     for index, data in enumerate(records):
-        batch.admit_untrusted(index, data)
-    return batch.finish()
+        if not is_schema_record(data):
+            batch.admit_untrusted(index, data)
+    outcome = batch.finish()
+    added, dropped = add_schema_records_untrusted(context, tx, filter(is_schema_record, records), peer=peer)
+    return replace(outcome, added=outcome.added + added, dropped=outcome.dropped + dropped)
 
 
 @dataclass(slots=True)

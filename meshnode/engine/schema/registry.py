@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
 
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
@@ -17,6 +15,7 @@ from meshnode.model.event import is_reserved
 from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
 from meshnode.model.tokens import is_internal
+from meshnode.model.type_names import is_type_name as is_type_name
 from meshnode.model.verdict import key_mismatch_message
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx
@@ -24,11 +23,6 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import inspect, table_exists
-
-_TYPE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_ ]{0,63}(?:\([0-9]{1,9}(?:, ?[0-9]{1,9})?\))?\Z")
-_CONSTRAINTS: Final = frozenset(
-    ("AS", "CHECK", "COLLATE", "CONSTRAINT", "DEFAULT", "GENERATED", "NOT", "NULL", "PRIMARY", "REFERENCES", "UNIQUE")
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,11 +112,6 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         context.pending.jobs.clear()  # restart any rebuild, since it skipped these events while they were held
         held.release_table(tx, destination.no)
         watermarks.advance_table(tx, destination.no)
-
-
-def is_type_name(declared: str) -> bool:
-    """Return whether text is empty or a plain SQLite type, and so is safe in a CREATE TABLE statement."""
-    return not declared or (_TYPE.match(declared) is not None and _CONSTRAINTS.isdisjoint(declared.upper().split()))
 
 
 def _check_spec(spec: TableSpec) -> None:

@@ -37,11 +37,17 @@ def positions(tx: Tx, record_ids: Iterable[bytes]) -> list[int]:
     return [position for each in record_ids for (position,) in tx.execute(query, (each,)).fetchall()]
 
 
+def allocate_position(tx: Tx) -> int:
+    """Return the next position in the sequence that membership and schema records share."""
+    position = meta.read_counter(tx, _POSITION)
+    meta.write(tx, _POSITION, position + 1)
+    return position
+
+
 def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bool) -> None:
     """Store a record at the next position. Positions are never reused."""
     tx.manifest_touched = True
-    position = meta.read_counter(tx, _POSITION)
-    meta.write(tx, _POSITION, position + 1)
+    position = allocate_position(tx)
     tx.execute(
         "INSERT INTO meshnode_records (position, record_id, signer, verified, counts, record)"
         " VALUES (?, ?, ?, ?, 0, ?)",

@@ -533,6 +533,18 @@ CREATE INDEX meshnode_file_conflicts_row ON meshnode_file_conflicts (table_no, k
 CREATE INDEX meshnode_file_conflicts_change ON meshnode_file_conflicts (change);
 CREATE INDEX meshnode_file_conflicts_waiting ON meshnode_file_conflicts (table_no) WHERE active = 2;
 CREATE INDEX meshnode_file_conflicts_active ON meshnode_file_conflicts (table_no, key) WHERE active;
+
+CREATE TABLE meshnode_schema_records ( -- table definitions and version changes (schema_records.py)
+    position INTEGER PRIMARY KEY,     -- numbered together with meshnode_records
+    record_id BLOB NOT NULL UNIQUE,
+    signer BLOB NOT NULL,
+    issued BLOB NOT NULL,
+    schema TEXT,                      -- null, like `name`, for a version change
+    name TEXT,
+    raw INTEGER NOT NULL,
+    record BLOB NOT NULL
+);
+CREATE UNIQUE INDEX meshnode_schema_records_table ON meshnode_schema_records (signer, schema, name);
 """
 
 MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7, _FORMAT_8)

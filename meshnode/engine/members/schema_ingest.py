@@ -1,0 +1,53 @@
+"""Verify and store the schema records that arrive from peers (profile §21)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from meshnode.codec.cose import check_envelope
+from meshnode.codec.digest import blake3_256
+from meshnode.errors import EnvelopeError
+from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
+from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Tx
+
+if TYPE_CHECKING:  # read-only commands must not load the engine
+    from meshnode.engine.core.context import Context
+
+
+def add_schema_records_untrusted(
+    context: Context, tx: Tx, records: Iterable[bytes], *, peer: bytes | None
+) -> tuple[int, int]:
+    """Store the valid records that are new. Return how many were stored and how many were dropped.
+
+    None is rejected for a retry. An unknown signer's records come again with the request for its events.
+    """
+    added = dropped = 0
+    for data in records:
+        if schema_records.is_stored(tx, blake3_256(data)):
+            continue
+        try:
+            envelope = split_schema_record_untrusted(data)
+            check_envelope(envelope, external_aad=context.mesh_id, key_of=context.membership.key_of)
+            record = parse_schema_record_untrusted(envelope, data)
+        except EnvelopeError as error:
+            context.record_notice(tx, error.reason, peer, str(error))
+            dropped += 1
+            continue
+        if not schema_records.is_superseded(tx, record):
+            stored = store_within_quota(context, tx, record)
+            added, dropped = added + stored, dropped + (not stored)
+    return added, dropped
+
+
+def store_within_quota(context: Context, tx: Tx, record: SchemaRecord) -> bool:
+    """Store a verified record, or record a notice if its signer's quota is full. Return whether it was stored."""
+    usage = schema_records.usage_with(tx, record)
+    if usage.records > SCHEMA_RECORDS_PER_SIGNER or usage.size > SCHEMA_BYTES_PER_SIGNER:
+        limit = f"{SCHEMA_RECORDS_PER_SIGNER} table definitions and versions, or {SCHEMA_BYTES_PER_SIGNER // MIB} MiB"
+        context.record_notice(tx, "schema-limit", record.signer, f"a device can publish at most {limit}")
+        return False
+    schema_records.insert(tx, record)
+    return True

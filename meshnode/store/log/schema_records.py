@@ -1,0 +1,133 @@
+"""Store the members' table definitions and version changes (profile §21).
+
+They share their positions with the membership records, so one cursor per peer delivers both in order.
+"""
+
+from __future__ import annotations
+
+import struct
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
+from meshnode.model.schema_records import Published, TableDefinition, VersionChange
+from meshnode.store.log import records
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Queryable, Tx
+
+_GENERATION: Final = "schema_generation"
+_CLOCK: Final = struct.Struct(">QQ")
+_CACHED_BYTES: Final = 4096  # larger records are parsed each time, which bounds the cache's memory
+
+
+class Usage(NamedTuple):
+    """The number and total size of a signer's stored records."""
+
+    records: int
+    size: int
+
+
+def definitions(tx: Queryable) -> list[Published[TableDefinition]]:
+    """Return each signer's latest definition of each table, including this site's and those of removed tables."""
+    return _read(tx, "name IS NOT NULL ORDER BY schema, name, signer")
+
+
+def version_changes(tx: Queryable) -> list[Published[VersionChange]]:
+    """Return all version changes, each signer's in the order in which it issued them."""
+    return _read(tx, "name IS NULL ORDER BY signer, issued, record_id")
+
+
+def definition_by(tx: Queryable, signer: bytes, schema: str, table: str) -> TableDefinition | None:
+    """Return a signer's latest definition of a table, or None if it has published none."""
+    found = _read(tx, "signer = ? AND schema = ? AND name = ?", signer, schema, table)
+    return found[0].body if found else None
+
+
+def generation(tx: Queryable) -> int:
+    """Return a number that changes whenever a record is stored."""
+    row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (_GENERATION,)).fetchone()
+    return int(row[0]) if row else 0
+
+
+def raw_records(tx: Queryable) -> list[bytes]:
+    """Return the signed bytes of all records, in the order in which they were stored."""
+    return [row[0] for row in tx.execute("SELECT record FROM meshnode_schema_records ORDER BY position")]
+
+
+def is_stored(tx: Queryable, record_id: bytes) -> bool:
+    """Return whether the record is stored."""
+    query = "SELECT 1 FROM meshnode_schema_records WHERE record_id = ?"
+    return tx.execute(query, (record_id,)).fetchone() is not None
+
+
+def last_issued(tx: Queryable, signer: bytes) -> Hlc:
+    """Return the highest `issued` among a signer's records."""
+    (packed,) = tx.execute("SELECT max(issued) FROM meshnode_schema_records WHERE signer = ?", (signer,)).fetchone()
+    return ZERO if packed is None else Hlc(*_CLOCK.unpack(packed))
+
+
+def is_superseded(tx: Queryable, record: SchemaRecord) -> bool:
+    """Return whether a later definition of the same table by the same signer is stored."""
+    row = tx.execute(
+        "SELECT 1 FROM meshnode_schema_records WHERE signer = ? AND schema = ? AND name = ?"
+        " AND (issued, record_id) > (?, ?)",
+        (record.signer, *_table_of(record), _CLOCK.pack(*record.body.issued), record.record_id),
+    ).fetchone()
+    return row is not None
+
+
+def usage_with(tx: Queryable, record: SchemaRecord) -> Usage:
+    """Return the storage that the record's signer would use once the record is stored."""
+    count, size = tx.execute(
+        "SELECT count(*), total(length(record)) FROM meshnode_schema_records"
+        " WHERE signer = ? AND (schema = ? AND name = ?) IS NOT 1",
+        (record.signer, *_table_of(record)),
+    ).fetchone()
+    return Usage(count + 1, int(size) + len(record.data))
+
+
+def insert(tx: Tx, record: SchemaRecord) -> None:
+    """Store a verified record at the next position, and delete the definition that it replaces."""
+    body = record.body
+    tx.execute(
+        "INSERT OR REPLACE INTO meshnode_schema_records"
+        " (position, record_id, signer, issued, schema, name, raw, record) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+        (
+            records.allocate_position(tx),
+            record.record_id,
+            record.signer,
+            _CLOCK.pack(*body.issued),
+            *_table_of(record),
+            isinstance(body, TableDefinition) and body.raw,
+            record.data,
+        ),
+    )
+    meta.write(tx, _GENERATION, generation(tx) + 1)
+
+
+def _table_of(record: SchemaRecord) -> tuple[str, str] | tuple[None, None]:
+    body = record.body
+    return (body.schema, body.table) if isinstance(body, TableDefinition) else (None, None)
+
+
+def _read(tx: Queryable, clause: str, *values: object) -> list[Published[Any]]:
+    query = f"SELECT record_id, record FROM meshnode_schema_records WHERE {clause}"  # noqa: S608  # constant SQL
+    found = []
+    for record_id, data in tx.execute(query, values).fetchall():
+        record = None if type(data) is not bytes else _parse(data) if len(data) > _CACHED_BYTES else _cached(data)
+        if record is None or record.record_id != record_id:
+            raise CorruptStateError(f"a schema record in the database cannot be read; {REPAIR_ADVICE}")
+        found.append(Published(record.signer, record.body))
+    return found
+
+
+def _parse(data: bytes) -> SchemaRecord | None:
+    try:
+        return parse_schema_record_untrusted(split_schema_record_untrusted(data), data)
+    except EnvelopeError:
+        return None
+
+
+_cached: Final = lru_cache(maxsize=2048)(_parse)
