@@ -111,7 +111,8 @@ async def test_two_nodes_measure_their_traffic(tmp_path: Path) -> None:
     homes = await pair_of_homes(tmp_path, ports)
     async with (
         Node(homes[0], config=loopback(port=ports[0])) as a,
-        Node(homes[1], config=loopback(ports[0], port=ports[1])) as b,
+        # At its old port, `a` would dial it too, and the later connection could replace the measured one.
+        Node(homes[1], config=loopback(ports[0], port=free_port())) as b,
     ):
         await linked(b, a)
         await a.import_rows(TABLE, [note(number, "secret title") for number in range(40)])
@@ -132,7 +133,7 @@ async def test_two_nodes_measure_their_traffic(tmp_path: Path) -> None:
         assert sent > 40 * 100
         assert sent >= at_b["meshnode_link_bytes", (("direction", "received"), ("peer", short))] > 40 * 100
         assert at_b["meshnode_batch_events_sum", ()] == 40
-        assert at_a["meshnode_frames_total", (("direction", "sent"), ("kind", "hello"))] >= 1  # both may have dialed
+        assert at_a["meshnode_frames_total", (("direction", "sent"), ("kind", "hello"))] >= 1
         assert at_b["meshnode_frames_total", (("direction", "received"), ("kind", "hello"))] >= 1
         sent = [value for (name, labels), value in at_a.items() if _is_of(name, labels, "sent", ("batch", "live"))]
         got = [value for (name, labels), value in at_b.items() if _is_of(name, labels, "received", ("batch", "live"))]
