@@ -87,6 +87,7 @@ SCHEMA_RECORDS_PER_SIGNER = 4096  # current table definitions and version change
 SCHEMA_BYTES_PER_SIGNER = 16 * MIB  # their total size
 FORMER_NAMES = 64  # earlier names of one column
 IGNORED_COLUMNS_PER_TABLE = 256  # unknown columns tracked per table; the rest share one entry
+RENAMES_PER_TABLE = 256  # column renames remembered per table
 CAPTURE_POLL_S = 0.02  # polling interval for writes to an adopted database
 ID_BLOCK = 1 << 20  # integer keys that a device takes at a time in an adopted table
 CAPTURE_RETRY_S = 2.0  # the database is queried this often even if its files look unchanged

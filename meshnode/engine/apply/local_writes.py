@@ -174,6 +174,9 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
             raise UsageError(
                 f"column {quoted(name)} is part of the key of table {destination.text!r}: it cannot be changed"
             )
+        if name in destination.aliases:
+            current = quoted(destination.aliases[name])
+            raise UsageError(f"column {quoted(name)} of table {destination.text!r} was renamed to {current}")
         if name not in destination.columns:
             raise UsageError(f"table {destination.text!r} has no column {quoted(name)}")
         if not destination.accepts(name, value):

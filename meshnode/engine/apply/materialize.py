@@ -149,16 +149,18 @@ class Materializer:
                 continue
             accepted = destination.accepted(columns)
             if accepted is not columns:
-                self._count_ignored(destination.no, columns, accepted)
+                self._count_ignored(destination, columns, accepted)
             fold.upsert(rank, accepted)
         return fold
 
-    def _count_ignored(self, table_no: int, columns: Mapping[str, Scalar], accepted: Mapping[str, Scalar]) -> None:
+    def _count_ignored(
+        self, destination: ReplicatedTable, columns: Iterable[str], accepted: Mapping[str, Scalar]
+    ) -> None:
         if self._replay:
             return
         for name in columns:
-            if name not in accepted:
-                self._ignored[(table_no, name)] += 1
+            if destination.aliases.get(name, name) not in accepted:
+                self._ignored[(destination.no, name)] += 1
 
     def _note_drift(self, now_ms: int) -> None:
         """Record a notice if columns stay ignored for longer than a rolling upgrade should take (SSP/1 §13.6)."""

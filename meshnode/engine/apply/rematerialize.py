@@ -20,7 +20,6 @@ from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import changes
 from meshnode.store.log.changes import RowChange
-from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
@@ -28,6 +27,7 @@ from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 from meshnode.store.tables.previous_values import NOTHING, old_values, written_columns
 from meshnode.store.tables.table_writer import RowWrite, TableWriter, is_row_level
+from meshnode.store.tables.value_lookup import lookup_values
 
 Shown: TypeAlias = Mapping[str, tuple[Any, bool]]
 """For each column, its value in the table and whether that equals the column's default."""

@@ -7,16 +7,19 @@ number of its last change, from which a subscriber can resume.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
 from meshnode.model.conflict import Side, Status
+from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables.renames import with_current_names
 
 _COLUMNS: Final = (
     "id, table_no, key, column_name, ours, our_value, position, theirs, their_value, their_no, certain, status, reason,"
@@ -162,6 +165,27 @@ def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
 def remove_row(tx: Tx, table_no: int, key_bytes: bytes) -> None:
     """Delete all conflicts of one row."""
     tx.execute("DELETE FROM meshnode_conflicts WHERE table_no = ? AND key = ?", (table_no, key_bytes))
+
+
+def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
+    """Make a table's conflicts refer to a column by its new name. A conflict's ID depends on that name."""
+    for each in _select(tx, "table_no = ? AND (column_name = ? OR column_name IS NULL)", entry.no, old):
+        ours, theirs = _with_column_renamed(each.ours, old, new), _with_column_renamed(each.theirs, old, new)
+        if each.column is None and (ours, theirs) == (each.ours, each.theirs):
+            continue
+        column = None if each.column is None else new
+        new_id = derive_id(entry.schema, entry.name, each.key_bytes, column, ours.rank, theirs.rank)
+        tx.execute(
+            "UPDATE OR REPLACE meshnode_conflicts SET id = ?, column_name = ?, our_value = ?, their_value = ?,"
+            " change = ? WHERE id = ?",
+            (new_id, column, _packed(ours), _packed(theirs), _next_change(tx), each.id),
+        )
+
+
+def _with_column_renamed(side: Side, old: str, new: str) -> Side:
+    if not isinstance(side.value, dict):
+        return side
+    return replace(side, value=dict(with_current_names(side.value, {old: new})))
 
 
 def trim(tx: Tx, sites: Iterable[int]) -> dict[int, int]:

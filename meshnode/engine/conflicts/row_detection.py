@@ -22,9 +22,9 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import Rank
-from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables.value_lookup import lookup_side, lookup_values
 
 Columns: TypeAlias = Mapping[str, Scalar]
 Applied: TypeAlias = Sequence[tuple[Rank, Columns | None]]

@@ -10,6 +10,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import EnvelopeError
 from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
 from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
+from meshnode.model.schema_records import TableDefinition
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 
@@ -38,6 +39,8 @@ def add_schema_records_untrusted(
             continue
         if not schema_records.is_superseded(tx, record):
             stored = store_within_quota(context, tx, record)
+            if stored and isinstance(record.body, TableDefinition) and any(c.former_names for c in record.body.columns):
+                context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
             added, dropped = added + stored, dropped + (not stored)
     return added, dropped
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import NO_PEERS, set_class
-from meshnode.engine.schema import schema_changes
+from meshnode.engine.schema import column_renames, schema_changes
 from meshnode.errors import RegistrationError
 from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.event import is_reserved
@@ -47,7 +47,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
 
     `linked` is passed to `set_class`.
     """
-    _check_spec(spec)
+    check_spec(spec)
     entry = context.tables.named(tx, spec.schema, spec.name)
     if not entry.registered:
         entry = context.tables.entry(tx, spec.schema, spec.name)
@@ -61,6 +61,8 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
     if spec.table_class is not None:
         set_class(context, tx, entry, spec.table_class, linked=linked)
+    if not was_registered:
+        column_renames.learn_published(context, tx)
     context.schema.definitions.clear()
     ready = context.destination(tx, entry)
     assert ready is not None
@@ -73,6 +75,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
 
 def refresh(context: Context, tx: Tx) -> None:
     """Recheck every replicated table, at startup and after a schema change (profile §5)."""
+    column_renames.learn_published(context, tx)
     schema_changes.detect_schema_changes(context, tx)
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
@@ -114,7 +117,8 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         watermarks.advance_table(tx, destination.no)
 
 
-def _check_spec(spec: TableSpec) -> None:
+def check_spec(spec: TableSpec) -> None:
+    """Raise RegistrationError if a name or type is invalid, or there are too many columns."""
     for name in (spec.schema, spec.name, *spec.key, *spec.columns):
         if not name or "\0" in name or len(name.encode("utf-8", "replace")) > NAME_BYTES:
             raise RegistrationError(f"invalid name {name[:40]!r}: must be 1 to {NAME_BYTES} bytes, without NUL")
@@ -148,10 +152,14 @@ def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
     """Raise RegistrationError unless the existing table matches the spec. Registration never alters a table."""
     found = _shape((column.name, column.declared) for column in destination.key if not is_internal(column.name))
     others = _shape((column.name, column.declared) for column in destination.columns.values())
+    for name in sorted(spec.columns.keys() & destination.aliases.keys()):
+        raise RegistrationError(
+            f"column {quoted(name)} of table {spec.text!r} was renamed to {quoted(destination.aliases[name])}"
+        )
     if found != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= others:
         raise RegistrationError(
             f"table {spec.text!r} exists with other columns: key {sorted(dict(found))}, others {sorted(dict(others))}; "
-            "add it without listing columns, or run ALTER TABLE first"
+            "add it without listing columns, or change it with `meshnode table alter`"
         )
 
 

@@ -18,6 +18,7 @@ from meshnode.engine.apply.rebuild import BYTES_PER_STEP, POSITIONS_PER_STEP, Re
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import resend_table
+from meshnode.engine.schema import column_renames
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import clock_text, key_text
@@ -38,7 +39,11 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
     seen = catalog.read_seen(tx)
     now = seen if seen is not None and seen.version == catalog.version_now(tx) else catalog.read_now(tx)
     same = None if now == seen else catalog.same_tables(seen, now)
+    # Dropping the last column and adding another looks like a rename, but takes two statements.
+    one_statement = seen is not None and now.version == seen.version + 1
     for entry in context.tables.registered(tx):
+        if one_statement:
+            column_renames.follow_sql_rename(context, tx, entry)
         destination = context.destination(tx, entry)
         if destination is not None:
             changed = same is not None and (entry.text not in same or _is_emptied(tx, destination))
@@ -108,6 +113,9 @@ def _compare(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
     names = [] if stored is None else shapes.changed_columns(stored, shape)
     shapes.forget_ignored(tx, destination.no, names)
     whole, refold = (progress.whole, progress.refold) if progress is not None else (False, False)
+    if stored is not None and (gained := dict(set(shape.aliases) - set(stored.aliases))):
+        shapes.forget_ignored(tx, destination.no, list(gained))
+        refold = True  # events under these names may have been ignored
     if progress is not None and names is not None:  # merge with the pending update's remaining columns
         names = None if progress.names is None else sorted({*names, *progress.names} & shape.columns.keys())
     if stored != shape:
@@ -205,7 +213,7 @@ def _step_log(
         event = event_log.parse(each.event)
         if event.hlc < entry.horizon or not event.key or not destination.resolves(event.key):
             continue
-        if names is None or (event.columns is not None and not names.isdisjoint(event.columns)):
+        if names is None or (event.columns is not None and not names.isdisjoint(destination.accepted(event.columns))):
             materializer.add(entry, destination, event)
             resolved.append(each.position)
     materializer.write(context.env.wall_ms())

@@ -24,13 +24,13 @@ from meshnode.home.output_file import database_files
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc, hlc_of_rank
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import adopted_files, queries, row_states
 from meshnode.store.tables.adopted_files import CAPTURED_BEFORE, OLD_JOURNAL, Existing, FileOptions, FileState, Position
 from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.value_lookup import lookup_values
 
 _PAGE_ROWS: Final = 1024
 

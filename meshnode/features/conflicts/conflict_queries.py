@@ -26,12 +26,12 @@ from meshnode.model.site import site_text
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.value_lookup import lookup_side, lookup_values
 
 _PAGE: Final = 64  # read at a time for one subscriber
 

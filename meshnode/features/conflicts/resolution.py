@@ -20,9 +20,9 @@ from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Event, Scalar
 from meshnode.model.site import short_text
-from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
+from meshnode.store.tables.value_lookup import lookup_side, lookup_values
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,9 +26,9 @@ from meshnode.model.site import site_text
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
-from meshnode.store.log.value_lookup import lookup_side
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables.value_lookup import lookup_side
 
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
 

@@ -455,6 +455,11 @@ CREATE TABLE meshnode_log_sums (      -- a cache that can be emptied at any time
 
 # From here on, `meshnode_adopted` and `meshnode_captured` are only read, to move a store out of an adopted file.
 _FORMAT_8 = """
+-- The renames of the table's columns (renames.py).
+ALTER TABLE meshnode_tables ADD COLUMN renames BLOB;
+-- Set by `table remove`: the class that the table gets back when it is added again.
+ALTER TABLE meshnode_tables ADD COLUMN removed_class TEXT CHECK (removed_class IN ('shared', 'raw', 'private'));
+
 CREATE TABLE meshnode_files (         -- adopted files (adopted_files.py)
     no INTEGER PRIMARY KEY,
     path TEXT NOT NULL UNIQUE,

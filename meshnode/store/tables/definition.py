@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from meshnode.model.event import KeyValue, Scalar
 from meshnode.store.tables.affinity import Affinity, key_survives, strict_accepts
+from meshnode.store.tables.renames import with_current_names
 
 
 def quote(name: str) -> str:
@@ -25,6 +26,7 @@ class Column:
     not_null: bool
     shows_default: bool  # NOT NULL with a default, which SQL shows while the column is unmaterialized
     default: str | None = None  # the DEFAULT expression
+    former_names: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,7 @@ class ReplicatedTable:
     key_names: frozenset[str] = field(default=frozenset())
     shows_defaults: tuple[str, ...] = ()
     has_token: bool = False  # the key is an id and a birth token (profile §5.10)
+    aliases: dict[str, str] = field(default_factory=dict)  # the columns that other names in events stand for
 
     def resolves(self, key: Mapping[str, KeyValue]) -> bool:
         """Return whether `key` has exactly the key columns, with values that they store unchanged (SSP/1 §13.6)."""
@@ -61,7 +64,8 @@ class ReplicatedTable:
         return column is not None and (column.strict is None or strict_accepts(value, column.strict))
 
     def accepted(self, columns: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
-        """Return the payload columns that the table accepts. The caller counts the rest as ignored (SSP/1 §13.6)."""
+        """Return the payload columns that the table accepts, under their current names (SSP/1 §13.6)."""
         if not self.strict and columns.keys() <= self.columns.keys():
             return columns
-        return {name: value for name, value in columns.items() if self.accepts(name, value)}
+        current = with_current_names(columns, self.aliases)
+        return {name: value for name, value in current.items() if self.accepts(name, value)}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final, NoReturn
 
 from meshnode.errors import RegistrationError
@@ -11,7 +12,7 @@ from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import shapes
+from meshnode.store.tables import renames, shapes
 from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 
@@ -39,6 +40,10 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         raise RegistrationError(fault)
     key = tuple(column_of(row, strict=strict) for row in key_rows)
     others = [column_of(row, strict=strict) for row in described if not row[4] and row[5] == _HIDDEN_NORMAL]
+    renamed = renames.read(tx, entry.no)
+    aliases = renames.aliases(renamed, {row[0] for row in described})
+    if aliases:
+        others = [replace(each, former_names=renames.former_names(renamed, each.name, aliases)) for each in others]
     return ReplicatedTable(
         no=entry.no or 0,
         text=entry.text,
@@ -51,6 +56,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         has_triggers=_has_triggers(tx, entry.text),
         key_names=frozenset(column.name for column in key),
         shows_defaults=tuple(column.name for column in others if column.shows_default),
+        aliases=aliases,
     )
 
 

@@ -14,7 +14,7 @@ from meshnode.store.tables import adopted_files
 
 _PRAGMAS: Final = ("encoding", "auto_vacuum", "user_version", "application_id")
 _COLUMNS: Final = {
-    "meshnode_tables": ("no", "schema", "name", "registered", "own_numbers", "class"),
+    "meshnode_tables": ("no", "schema", "name", "registered", "own_numbers", "class", "renames", "removed_class"),
     "meshnode_adopted": ("table_no",),
     "meshnode_forgotten": ("table_no", "key"),
     "meshnode_addresses": ("site", "address", "last_ok_ms"),

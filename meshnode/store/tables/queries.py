@@ -19,7 +19,6 @@ from meshnode.model.tokens import is_internal
 from meshnode.store.log import changes
 from meshnode.store.log import event_counts as log_event_counts
 from meshnode.store.log.changes import RowChange
-from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import row_states
@@ -27,6 +26,7 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.row_states import unpack_state
 from meshnode.store.tables.token_keys import complete_key
+from meshnode.store.tables.value_lookup import lookup_values
 
 _PAGE: Final = 1000
 ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows needs a scan

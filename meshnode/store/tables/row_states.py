@@ -76,6 +76,19 @@ def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
     tx.executemany("DELETE FROM meshnode_rows WHERE table_no = ? AND key = ?", [(table_no, key) for key in keys])
 
 
+def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:
+    """Move a column's rank to its new name in every row of a table."""
+    after = b""
+    while found := page(tx, table_no, after, _SIZES[-1]):
+        moved = []
+        for key, state, _ in found:
+            if old in state.columns or new in state.columns:  # `new` may be left over from a dropped column
+                state.columns = {new if name == old else name: at for name, at in state.columns.items() if name != new}
+                moved.append((state.pack(), table_no, key))
+        tx.executemany("UPDATE meshnode_rows SET state = ? WHERE table_no = ? AND key = ?", moved)
+        after = found[-1][0]
+
+
 def withheld(tx: Tx, table_no: int) -> list[bytes]:
     """Return the keys of the table's withheld rows."""
     found = tx.execute(

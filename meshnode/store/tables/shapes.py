@@ -21,6 +21,7 @@ class Shape(NamedTuple):
 
     key: list[tuple[str, str]]  # name, declaration
     columns: dict[str, tuple[str, str | None]]  # declared type, STRICT type
+    aliases: tuple[tuple[str, str], ...] = ()  # a name in events, and the column that it stands for
 
 
 class Progress(NamedTuple):
@@ -43,14 +44,24 @@ def shape_of(destination: ReplicatedTable) -> Shape:
     return Shape(
         [(column.name, _key_declaration(destination, column)) for column in destination.key],
         {column.name: _declaration(column) for column in destination.columns.values()},
+        tuple(sorted(destination.aliases.items())),
     )
 
 
 def changed_columns(old: Shape, new: Shape) -> list[str] | None:
-    """Return the added or redeclared columns, or None if the primary key changed."""
+    """Return the columns that were added, redeclared or lost an alias, or None if the primary key changed."""
     if old.key != new.key:
         return None
-    return [name for name, declaration in new.columns.items() if old.columns.get(name) != declaration]
+    split = {column for _, column in set(old.aliases) - set(new.aliases)}
+    return [name for name, declaration in new.columns.items() if old.columns.get(name) != declaration or name in split]
+
+
+def renamed_column(old: Shape, new: Shape) -> tuple[str, str] | None:
+    """Return a column's old and new name, if that is the only difference between the columns."""
+    if old.key != new.key or list(old.columns.values()) != list(new.columns.values()):
+        return None
+    pairs = [pair for pair in zip(old.columns, new.columns, strict=True) if pair[0] != pair[1]]
+    return pairs[0] if len(pairs) == 1 else None
 
 
 def read(tx: Tx, table_no: int) -> tuple[Shape | None, Progress | None]:

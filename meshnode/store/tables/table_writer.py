@@ -18,10 +18,10 @@ import msgspec
 from meshnode.errors import StoreError
 from meshnode.merge.rows import RowFold
 from meshnode.model.event import Scalar
-from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.value_lookup import lookup_values
 
 Parameters: TypeAlias = tuple[Any, ...]
 Barred: TypeAlias = Mapping[tuple[int, bytes | None], int]

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshnode.model.conflict import Side, WrittenValue
-from meshnode.model.event import Scalar
+from meshnode.model.event import Event, Scalar
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
+from meshnode.store.tables import renames
 
 _CLOCK = slice(16, 32)
 _EVENT_ID = slice(32, 64)
@@ -18,12 +19,13 @@ _EVENT_ID = slice(32, 64)
 def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Scalar]:
     """Return the values written at these ranks, omitting those whose event is no longer in the log."""
     values: dict[str, Scalar] = {}
-    columns_of: dict[Rank, Mapping[str, Scalar]] = {}
+    events = {rank: _event(tx, sites, rank) for rank in set(ranks.values())}
     for name, rank in ranks.items():
-        if rank not in columns_of:
-            columns_of[rank] = _columns(tx, sites, rank)
-        if name in columns_of[rank]:
-            values[name] = columns_of[rank][name]
+        event = events[rank]
+        if event is not None and event.columns:
+            columns = event.columns if name in event.columns else _current_columns(tx, event)
+            if name in columns:
+                values[name] = columns[name]
     return values
 
 
@@ -31,19 +33,30 @@ def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> S
     """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it."""
     if side.kept:
         return side
-    columns = _columns(tx, sites, side.rank)
-    if not columns:
+    event = _event(tx, sites, side.rank)
+    if event is None or not event.columns:
         return side
+    columns = _current_columns(tx, event)
     value: WrittenValue = dict(columns) if column is None else columns.get(column)
     return Side(side.rank, value)
 
 
-def _columns(tx: Tx, sites: SiteNumbers, rank: Rank) -> Mapping[str, Scalar]:
+def _current_columns(tx: Tx, event: Event) -> Mapping[str, Scalar]:
+    """Return an event's columns under the names that its table has now."""
+    entry = TableNumbers().entry(tx, event.schema, event.table)
+    known = renames.read(tx, entry.no)
+    if not known:
+        return event.columns or {}
+    names = {name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (entry.text,))}
+    return renames.with_current_names(event.columns or {}, renames.aliases(known, names))
+
+
+def _event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
     site_no = sites.find(tx, rank[_CLOCK])
     if site_no is None:
-        return {}
+        return None
     for _, data in event_log.find(tx, site_no, hlc_of_rank(rank), rank[_EVENT_ID]):
         event = event_log.parse(data)
         if event.event_id == rank[_EVENT_ID]:
-            return event.columns or {}
-    return {}
+            return event
+    return None

@@ -1,0 +1,104 @@
+"""Add or rename a column of a registered table (profile §5.4)."""
+
+from __future__ import annotations
+
+from meshnode.engine.apply.local_writes import require_table
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema import column_renames, registry, schema_changes
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import NotFoundError, RegistrationError
+from meshnode.limits import FORMER_NAMES, RENAMES_PER_TABLE
+from meshnode.model.formatting import quoted
+from meshnode.model.tokens import is_internal
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import renames
+from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.renames import Rename
+from meshnode.store.tables.table_writer import is_row_level
+
+
+def add_column(context: Context, tx: Tx, entry: TableEntry, name: str, declared: str) -> None:
+    """Add a column and fill it from the log. Does nothing if the table has the column with this type.
+
+    Raises RegistrationError, and changes nothing, if the name or the type cannot be used.
+    """
+    table = _alterable(context, tx, entry)
+    if name in table.columns and table.columns[name].declared.upper() == declared.upper():
+        return
+    if name in table.aliases:
+        raise _name_in_use(table, name)
+    _check_new_column(entry, table, name, declared, replaces=None)
+    _alter(context, tx, table, f"ADD COLUMN {quote(name)} {declared}")
+    registry.refresh(context, tx)
+
+
+def rename_column(context: Context, tx: Tx, entry: TableEntry, old: str, new: str) -> None:
+    """Rename a column, keeping its values and clocks. Does nothing if that rename was already made.
+
+    Raises NotFoundError for an unknown column, and RegistrationError if the rename is not allowed.
+    """
+    table = _alterable(context, tx, entry)
+    if table.aliases.get(old) == new:
+        return
+    _check_rename(table, renames.read(tx, table.no), old, new)
+    _check_new_column(entry, table, new, "", replaces=old)
+    schema_changes.detect_schema_changes(context, tx)  # an earlier change must not be taken for part of this one
+    _alter(context, tx, table, f"RENAME COLUMN {quote(old)} TO {quote(new)}")
+    column_renames.record(context, tx, entry, Rename(old, new))
+    registry.refresh(context, tx)
+
+
+def _alterable(context: Context, tx: Tx, entry: TableEntry) -> ReplicatedTable:
+    if entry.no in context.adopted:
+        raise RegistrationError(
+            f"table {entry.text!r} belongs to an adopted file: change it with a migration of the application"
+        )
+    return require_table(context, tx, entry.schema, entry.name)[1]
+
+
+def _check_rename(table: ReplicatedTable, known: list[Rename], old: str, new: str) -> None:
+    if old in table.key_names:
+        raise RegistrationError(
+            f"column {quoted(old)} is part of the key of table {table.text!r} and cannot be renamed: every event "
+            "identifies its row by that name"
+        )
+    if old not in table.columns or is_internal(old):
+        hint = f": it was renamed to {quoted(table.aliases[old])}" if old in table.aliases else ""
+        raise NotFoundError(f"table {table.text!r} has no column {quoted(old)}{hint}")
+    if old == new:
+        raise RegistrationError(f"column {quoted(old)} of table {table.text!r} already has that name")
+    if table.aliases.get(new, old) != old or new in table.columns[old].former_names:
+        raise _name_in_use(table, new)
+    if len(table.columns[old].former_names) >= FORMER_NAMES:
+        raise RegistrationError(f"column {quoted(old)} has reached the limit of {FORMER_NAMES} former names")
+    if len(known) >= RENAMES_PER_TABLE and (old, new) not in known:
+        raise RegistrationError(f"table {table.text!r} has reached the limit of {RENAMES_PER_TABLE} column renames")
+
+
+def _name_in_use(table: ReplicatedTable, name: str) -> RegistrationError:
+    return RegistrationError(
+        f"{quoted(name)} is a former name of column {quoted(table.aliases[name])} in table {table.text!r}, and "
+        "events still use it: choose another name"
+    )
+
+
+def _check_new_column(
+    entry: TableEntry, table: ReplicatedTable, name: str, declared: str, *, replaces: str | None
+) -> None:
+    others = [each for each in table.columns if each != replaces]
+    for taken in (*table.key_names, *others):
+        if taken.lower() == name.lower():
+            raise RegistrationError(f"table {table.text!r} already has a column {quoted(taken)}")
+    columns = dict.fromkeys(others, "") | {name: declared}
+    registry.check_spec(TableSpec(entry.schema, entry.name, dict.fromkeys(table.key_names, ""), columns))
+
+
+def _alter(context: Context, tx: Tx, table: ReplicatedTable, clause: str) -> None:
+    try:
+        tx.execute(f"ALTER TABLE {table.quoted} {clause}")
+    except context.env.sqlite.Error as error:
+        if not is_row_level(error):
+            raise
+        raise RegistrationError(f"SQLite cannot alter table {table.text!r}: {error}") from error
+    context.schema.definitions.pop(table.no, None)
