@@ -85,6 +85,8 @@ SCHEMA_RECORD_BYTES = 256 * KIB  # one table definition or version change; fits 
 SCHEMA_RECORD_ITEMS = 2**15  # CBOR items in one; bounds the memory that decoding takes
 SCHEMA_RECORDS_PER_SIGNER = 4096  # current table definitions and version changes kept per signer
 SCHEMA_BYTES_PER_SIGNER = 16 * MIB  # their total size
+AUTOMATIC_TABLES = 512  # tables that the members' definitions can make a node create
+AUTOMATIC_CHANGES = 128  # tables created and columns added or renamed per transaction; limits other jobs' wait
 FORMER_NAMES = 64  # earlier names of one column
 IGNORED_COLUMNS_PER_TABLE = 256  # unknown columns tracked per table; the rest share one entry
 RENAMES_PER_TABLE = 256  # column renames remembered per table
@@ -146,6 +148,7 @@ NOTICE_SUBJECTS = 256  # distinct peers in the endpoint's notices; the rest shar
 # --- Bundles.
 BUNDLE_CURSORS = 1024  # epoch cursors that one bundle continues from
 BUNDLES_KEPT = 64  # exported bundles per recipient whose acknowledgements are still recognized
+BUNDLE_SCHEMA_BYTES = 64 * MIB  # frames with schema records in one bundle; they wait in memory for their signers
 BUNDLE_WATERMARKS = 4096  # groups per watermark frame; well within the frame limit
 
 # --- Pairing and discovery.

@@ -84,6 +84,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     scope: Annotated[
         list[str], _live('tables to replicate, as "schema.table" patterns; empty means all')
     ] = []  # profile §8
+    auto_create_tables: Annotated[bool, _live("create the tables and columns that other devices define")] = True
     replicate_raw_ingress: Annotated[bool, _live("replicate tables of class raw")] = False  # NEOTH
     replay_budget_days: Annotated[
         int, _live("maximum age in days of raw-table events to replicate, 1 to 90; 0 means no limit")

@@ -58,6 +58,7 @@ class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     columns: tuple[ColumnDefinition, ...]
     file: FileTable | None = None
     removed: bool = False  # the signer no longer has the table
+    by_sql: bool = False  # the signer's application created the table with its own SQL
     raw: bool = False  # the table's class at the signer; `publish` fills it in
     issued: Hlc = ZERO
 

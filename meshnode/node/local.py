@@ -102,6 +102,7 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
             await maintenance.finish_erasure(storage)
             if await storage.read(adopted_files.read_all):
                 await node._services.adoption.start()
+            node._services.definitions.attach()
         yield node
         await node._runtime.files.flush(math.inf)  # show what the command received
     finally:

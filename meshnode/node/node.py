@@ -235,6 +235,8 @@ class Node(LocalNode):
         await store_policy(self._runtime, config)
         self._runtime.started_ms = wall_ms()
         await self._services.adoption.start()
+        self._services.definitions.attach()
+        await self._services.definitions.update()
         if online:
             await self._connect()
         self._start_tasks()
@@ -251,6 +253,7 @@ class Node(LocalNode):
             "meshnode-house": run_maintenance(storage),
             "meshnode-purges": follow_purges(storage, lambda: runtime.peers.ask(), lambda: runtime.peers.log_grew()),
             "meshnode-files": self._services.adoption.follow(),
+            "meshnode-definitions": self._services.definitions.follow(),
             "meshnode-settings": self.watch_settings(),
         }
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]
@@ -295,6 +298,7 @@ class Node(LocalNode):
                 yield
             finally:
                 await self._load_config()
+                self._services.definitions.attach()
                 self._start_tasks()
                 if online:
                     await self._connect()

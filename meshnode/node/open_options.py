@@ -35,6 +35,7 @@ class Settings(TypedDict, total=False):
     metrics_port: int
     dashboard_port: int
     scope: list[str]
+    auto_create_tables: bool
     replicate_raw_ingress: bool
     replay_budget_days: int
 

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from meshnode.features.clock.service import ClockService
     from meshnode.features.conflicts.conflict_queries import ConflictQueries
     from meshnode.features.conflicts.service import ConflictService
+    from meshnode.features.definitions.service import DefinitionService
     from meshnode.features.doctor.service import DoctorService
     from meshnode.features.identity.service import IdentityService
     from meshnode.features.integrity.service import IntegrityService
@@ -80,6 +81,13 @@ class Services:
         return TableService(self._runtime, self.table_queries, self.transactions, self._node.policy)
 
     @cached_property
+    def definitions(self) -> DefinitionService:
+        from meshnode.features.definitions.service import DefinitionService
+
+        runtime = self._runtime
+        return DefinitionService(runtime, lambda: self.mesh.settings.config if runtime.running else runtime.home.config)
+
+    @cached_property
     def adoption(self) -> AdoptionService:
         from meshnode.features.adoption.service import AdoptionService
 
@@ -98,7 +106,10 @@ class Services:
 
         runtime = self._runtime
         return ReplicationService(
-            runtime, self.mesh, lambda: runtime.storage.read(lambda tx: unfinished_work(tx, runtime.home.path))
+            runtime,
+            self.mesh,
+            lambda: runtime.storage.read(lambda tx: unfinished_work(tx, runtime.home.path)),
+            lambda: self.definitions.update(),
         )
 
     @cached_property
@@ -112,7 +123,7 @@ class Services:
         from meshnode.features.bundles.service import BundleService
         from meshnode.features.status.overview import SOFTWARE
 
-        return BundleService(self._runtime, self.mesh, SOFTWARE)
+        return BundleService(self._runtime, self.mesh, SOFTWARE, self.definitions.update)
 
     @cached_property
     def conflict_queries(self) -> ConflictQueries:

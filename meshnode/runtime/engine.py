@@ -16,6 +16,7 @@ from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
 from meshnode.engine.schema import registry, schema_changes
+from meshnode.engine.schema.claiming import claim
 from meshnode.engine.schema.existing_rows import adopt_rows
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import REPAIR_ADVICE, StoreError
@@ -107,7 +108,15 @@ class Engine:
 
     def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
         """Create or check a table, register it, apply its held events and publish its existing rows."""
-        destination = self.context.transact(lambda tx: registry.register(self.context, tx, spec, linked=linked))
+        context = self.context
+
+        def register(tx: Tx) -> ReplicatedTable:
+            claim(context, tx, spec)
+            registered = registry.register(context, tx, spec, linked=linked)
+            context.on_definitions(context, tx)
+            return registered
+
+        destination = context.transact(register)
         adopt_rows(self.context, spec.schema, spec.name)
         return destination
 

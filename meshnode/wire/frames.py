@@ -33,6 +33,7 @@ FEATURE_OFFER: Final = "offer"
 FEATURE_VERIFY: Final = "verify"
 FEATURE_VOID: Final = "void"
 FEATURE_PROGRESS: Final = "progress"
+FEATURE_SCHEMA: Final = "schema"
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -41,6 +42,7 @@ FEATURES: Final = (
     FEATURE_VERIFY,
     FEATURE_VOID,
     FEATURE_PROGRESS,
+    FEATURE_SCHEMA,
 )
 """The features that this implementation lists in its hello."""
 

@@ -70,6 +70,7 @@ class Context:
         self.schema = SchemaState()
         self.pending = PendingWork()
         self.outcomes = Outcomes()
+        self.on_definitions: Callable[[Context, Tx], None] = lambda _context, _tx: None  # see `features.definitions`
         self.commits = 0
         self.last_change = 0  # the last committed sequence number of the change feed
         self._members = MembershipState(load_membership)

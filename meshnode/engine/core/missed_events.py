@@ -17,6 +17,7 @@ resends without being asked. Either way, the events go through the sender's rese
 | The policy shares more, keys start to resolve, | `resend_table`           | A covering set, for every peer           |
 | or a purge invalidates a sent covering set     |                          |                                          |
 | A peer with feature `void` connects            | `resend_skipped_records` | Records that older versions cannot take  |
+| A peer requests a site                         | `resend_schema_records`  | That site's definitions and versions     |
 | A stream rewinds during an answer              | `restart_answers`        | The part of the answer already sent      |
 
 The protocol's own exchanges handle the remaining cases:
@@ -44,7 +45,7 @@ from meshnode.store.delivery import ack_history, backfills, bundles, outbound_st
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
-from meshnode.store.log import history_requests, records, watermarks
+from meshnode.store.log import history_requests, records, schema_records, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -206,6 +207,12 @@ def resend_skipped_records(context: Context, tx: Tx, peer: bytes, now_ms: int) -
     skipped = records.positions(tx, context.membership.unsendable(now_ms, knows_voids=False))
     stream = Stream(peer, context.sites.number(tx, peer), PATH)
     resend_queue.add(tx, stream, resend_queue.RECORD, skipped, waiting=False)
+
+
+def resend_schema_records(tx: Tx, stream: Stream, signer: bytes) -> None:
+    """Queue a site's schema records, which the peer dropped if it did not know the site yet."""
+    signed = [position for position, site, *_ in schema_records.subjects(tx) if site == signer]
+    resend_queue.add(tx, stream, resend_queue.RECORD, signed, waiting=False)
 
 
 def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:

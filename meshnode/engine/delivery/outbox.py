@@ -14,7 +14,7 @@ from typing import Final
 from meshnode.engine.conflicts.ack_tracking import record_acks
 from meshnode.engine.conflicts.confirmation import confirm_possible
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import restart_answers, stream_progress
+from meshnode.engine.core.missed_events import resend_schema_records, restart_answers, stream_progress
 from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.live_events import LiveCursor
 from meshnode.engine.delivery.peer_cache import PeerCache, PeerCaches
@@ -184,6 +184,8 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=others, last=last)
         if request.site is None:
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
+        else:
+            resend_schema_records(tx, stream, request.site)
         resend_queue.add_answer(tx, stream, request.id)
         return True
 

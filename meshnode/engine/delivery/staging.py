@@ -19,9 +19,11 @@ from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
 from meshnode.store.delivery import frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
+from meshnode.store.delivery.schema_filter import SchemaFilter, resend_if_changed
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import (
     FEATURE_DEFLATE,
+    FEATURE_SCHEMA,
     FEATURE_VOID,
     Answered,
     Batch,
@@ -34,6 +36,11 @@ from meshnode.wire.frames import (
 )
 from meshnode.wire.offer_encoding import pack
 from meshnode.wire.stream_state import StagedFrame
+
+
+def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilter:
+    signers = context.membership.by_site if FEATURE_SCHEMA in offered.features else ()
+    return SchemaFilter(tx, context.policy, offered.scope.contains, signers)
 
 
 class FrameStager:
@@ -72,9 +79,9 @@ class FrameStager:
         self._offer_in_flight = False
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
-        self._unsendable = context.membership.unsendable(
-            context.env.wall_ms(), knows_voids=FEATURE_VOID in offered.features
-        )
+        self._schema = _schema_filter(context, tx, offered)
+        unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=FEATURE_VOID in offered.features)
+        self._records = offers.RecordFilter(unsendable, self._schema)
         self._linked = linked
         self._offer_to = offer_to
         self._planner: OfferPlanner | None = None
@@ -98,6 +105,7 @@ class FrameStager:
             self._scan_offers(
                 self._begin_offering(self.offer_cursor)
             )  # first, so that frames store the new offer cursor
+        resend_if_changed(self._tx, self._stream, self._schema, self._allowed.text, self.record_cursor)
         records = self._take(room, self._new_records, self._records_again)
         if ahead.room and (records or self._records_are_out()):
             self._stage_live(ahead)
@@ -123,7 +131,7 @@ class FrameStager:
 
     def _records_are_out(self) -> bool:
         """Return whether all records are staged. No event may overtake one."""
-        after = offers.records_after(self._tx, self.record_cursor)
+        after = offers.records_after(self._tx, self.record_cursor, self._records)
         return not after.positions and not resend_queue.due(self._tx, self._stream, resend_queue.RECORD, 1)
 
     def _stage_live(self, ahead: LiveCursor) -> None:
@@ -191,7 +199,7 @@ class FrameStager:
     # --- Steps. Each stages at most one frame and returns whether it may have more.
 
     def _new_records(self) -> bool:
-        offer = offers.records_after(self._tx, self.record_cursor, self._unsendable)
+        offer = offers.records_after(self._tx, self.record_cursor, self._records)
         self.record_cursor = offer.scanned_to
         if offer.positions:
             self._stage_records(outbound_stream.RECORDS, offer)
@@ -201,7 +209,7 @@ class FrameStager:
         due = resend_queue.due(self._tx, self._stream, resend_queue.RECORD, BATCH_EVENTS)
         if not due:
             return False
-        offer, done = offers.records_at(self._tx, due, self._unsendable)
+        offer, done = offers.records_at(self._tx, due, self._records)
         resend_queue.remove(self._tx, self._stream, resend_queue.RECORD, done)
         if offer.positions:
             self._stage_records(outbound_stream.RECORDS_RESENT, offer)

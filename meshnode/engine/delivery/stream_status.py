@@ -73,7 +73,7 @@ def sync_state(
         at = state.outbound or Outbound(b"")
         counts = events_open(tx, stream, at, offered.scope.contains, now_ms, linked)
         state.events_behind, state.unconfirmed = counts
-        state.records_behind = records_after(tx, at.record_cursor)
+        state.records_behind = records_after(tx, stream, at.record_cursor, offered.scope.contains)
         state.oldest_ms = oldest_after(tx, stream, at, allowed)
         _try(state, lambda: _dry_run(tx, stream, at, staged, allowed))
     return state

@@ -42,6 +42,8 @@ def add_schema_records_untrusted(
             if stored and isinstance(record.body, TableDefinition) and any(c.former_names for c in record.body.columns):
                 context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
             added, dropped = added + stored, dropped + (not stored)
+    if added:
+        context.on_definitions(context, tx)
     return added, dropped
 
 

@@ -52,7 +52,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     if not entry.registered:
         entry = context.tables.entry(tx, spec.schema, spec.name)
     if spec.key and not table_exists(tx, spec.text):
-        tx.execute(_create_sql(spec))
+        tx.execute(create_sql(spec))
     destination = inspect(tx, entry, own_numbers=spec.own_numbers)
     if spec.key:
         _check_same(spec, destination)
@@ -141,7 +141,7 @@ def check_spec(spec: TableSpec) -> None:
         raise RegistrationError(f"two columns of table {spec.text!r} have the same name (ignoring case)")
 
 
-def _create_sql(spec: TableSpec) -> str:
+def create_sql(spec: TableSpec) -> str:
     """Build the CREATE TABLE statement. WITHOUT ROWID gives direct key lookups and no auto-assigned keys."""
     columns = [f"{quote(name)} {declared}".rstrip() for name, declared in (*spec.key.items(), *spec.columns.items())]
     key = ", ".join(quote(name) for name in spec.key)

@@ -38,6 +38,7 @@ from meshnode.wire.frames import Frame, Inbound, encode_frame
 MAGIC: Final = b"meshnode bundle\n"
 BUNDLE_VERSION: Final = 1
 SEAL_TYPE: Final = "sovm/ssp-bundle-v1"
+SCHEMA_SITE: Final = bytes(16)  # `asks` frames for this site carry schema records, which older readers skip (§21)
 
 
 class Bundle(Frame, frozen=True, tag="bundle"):

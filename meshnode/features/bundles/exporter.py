@@ -16,14 +16,23 @@ from meshnode.engine.delivery.outbox import claimable, stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
-from meshnode.features.bundles.bundle_format import Bundle, BundleRequests, encode_bundle_frame, seal
+from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.features.bundles.decoder import FEATURES
 from meshnode.features.bundles.peer_cursors import Start, received_positions, start_for, start_for_all
-from meshnode.limits import BATCH_EVENTS, BUNDLE_WATERMARKS, FRONTIER_SITES, INTRODUCE_BYTES, LABEL_BYTES
+from meshnode.limits import (
+    BATCH_EVENTS,
+    BUNDLE_SCHEMA_BYTES,
+    BUNDLE_WATERMARKS,
+    FRONTIER_SITES,
+    INTRODUCE_BYTES,
+    LABEL_BYTES,
+    REQUESTS_PER_PEER,
+)
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.site import mesh_tag
 from meshnode.store.delivery import bundles, frontier, inbound, offers, peers, resend_queue
 from meshnode.store.delivery.bundles import ANY, ExportedBundle
+from meshnode.store.delivery.schema_filter import SchemaFilter
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.deflate import deflated_events
 from meshnode.wire.frames import (
@@ -109,7 +118,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
                 holds={each: state for each, state in held.items() if state is not None},
             ),
             introduce=_introduction(context, tx),
-            asks=_open_requests(context, tx, addressed),
+            asks=_with_schema_records(context, tx, offered, _open_requests(context, tx, addressed)),
             epoch=context.env.random_bytes(EPOCH_BYTES),
             start=start,
             last=context.next_position - 1,
@@ -135,6 +144,22 @@ def _open_requests(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tupl
         BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in addressed
     ]
     return tuple(each for each in asked if each.requests)
+
+
+def _with_schema_records(
+    context: Context, tx: Tx, offered: PeerFilter, asks: Sequence[BundleRequests]
+) -> tuple[BundleRequests, ...]:
+    """Append all the schema records that may be sent, since the reader may have skipped earlier ones."""
+    allowed = SchemaFilter(tx, context.policy, offered.scope.contains, context.membership.by_site)
+    positions, frames, size = allowed.positions(), list(asks), 0
+    while positions:
+        offer, done = offers.records_at(tx, positions[:REQUESTS_PER_PEER], offers.RecordFilter(schema=allowed))
+        frames.append(BundleRequests(SCHEMA_SITE, tuple(offer.data)))
+        positions, size = positions[len(done) :], size + len(encode_frame(frames[-1]))
+        if len(frames) > FRONTIER_SITES or size > BUNDLE_SCHEMA_BYTES:
+            context.record_notice(tx, "schema-limit", None, "a bundle has no room for all table definitions")
+            return tuple(frames[:-1])
+    return tuple(frames)
 
 
 def _answers(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[bytes, ...]:
@@ -179,7 +204,7 @@ class Pages:
         return b"".join(map(encode_bundle_frame, self._watermarks()))
 
     def _record_frame(self, tx: Tx) -> bytes:
-        offer = offers.records_after(tx, self.record_cursor, self.plan.unsendable)
+        offer = offers.records_after(tx, self.record_cursor, offers.RecordFilter(self.plan.unsendable))
         self.record_cursor, self._records_out = offer.scanned_to, offer.exhausted
         self.records += len(offer.data)
         return self._numbered(Records(self.plan.epoch, self.no + 1, offer.data)) if offer.data else b""

@@ -11,10 +11,10 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.errors import BundleError, ProtocolError
 from meshnode.features.bundles.bundle_file import BundleReader, VerifiedBundle
-from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
+from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests
 from meshnode.features.bundles.decoder import Part, decode_part_untrusted
 from meshnode.features.bundles.ingest import ImportStart, Outcome, verify_frame
-from meshnode.limits import FRONTIER_SITES
+from meshnode.limits import BUNDLE_SCHEMA_BYTES, FRONTIER_SITES
 from meshnode.model.site import short_text, site_text
 from meshnode.wire.frames import Answered, Batch, Introduce, Open, Records, Watermarks, digest
 from meshnode.wire.stream_state import ReceivedFrame
@@ -36,6 +36,7 @@ class BundleImporter:
     number: int = 0  # the last frame number read
     frames: int = 0
     repeated: int = 0
+    schema_records: list[tuple[bytes, ...]] = field(default_factory=list)  # read, but not stored yet
     _ended: bool = False  # watermarks were read, so no numbered frame may follow
     _parts: Iterator[bytes] = field(init=False)
 
@@ -51,10 +52,16 @@ class BundleImporter:
         """Read everything before the first numbered frame."""
         introduction: tuple[bytes, ...] = ()
         asks: list[BundleRequests] = []
+        size = 0
         for data in self._parts:
             part = self._decoded(data)
             if isinstance(part, Introduce):
                 introduction = part.records
+            elif isinstance(part, BundleRequests) and part.site == SCHEMA_SITE:
+                size += len(data)
+                if size > BUNDLE_SCHEMA_BYTES or len(self.schema_records) >= FRONTIER_SITES:
+                    raise self.fault("it has too many table definitions")
+                self.schema_records.append(part.requests)
             elif isinstance(part, BundleRequests) and len(asks) < FRONTIER_SITES:
                 asks.append(part)
             elif isinstance(part, Open):

@@ -19,6 +19,7 @@ from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted
 from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
+from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
 from meshnode.features.bundles.peer_cursors import apply_report, holds_any, record_requests
@@ -195,6 +196,12 @@ def _commit(
     elif isinstance(content, Answered):
         outcome.answered = int(inbound.remove_request(tx, stream, content.id))
     return outcome
+
+
+def commit_schema_records(context: Context, tx: Tx, *, peer: bytes, records: Sequence[bytes]) -> Outcome:
+    """Store schema records. Every bundle repeats them, so they move no cursor and count only if they are dropped."""
+    _, dropped = add_schema_records_untrusted(context, tx, records, peer=peer)
+    return Outcome(records_dropped=dropped)
 
 
 def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[VerificationResult]:

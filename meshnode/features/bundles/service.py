@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -22,13 +23,16 @@ from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import Watermarks
+from meshnode.wire.frames import Records, Watermarks
 
 PROGRESS_INTERVAL_S: Final = 0.2  # minimum interval between progress reports
 
 
 class BundleService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, software: str) -> None:
+    def __init__(
+        self, runtime: Runtime, mesh: Mesh, software: str, update_definitions: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._update_definitions = update_definitions
         self._runtime = runtime
         self._mesh = mesh
         self._software = software
@@ -40,6 +44,7 @@ class BundleService:
         await asyncio.to_thread(check_output_path, self._runtime.home, Path(file))
         writer = await asyncio.to_thread(lambda: BundleWriter(Path(file).absolute(), force=force))
         try:
+            await self._update_definitions()
             name, site = self._mesh.own_name, None if to is None else to.site
             plan = await self._runtime.storage.write(
                 lambda engine: exporter.begin(engine.context, site, name=name, software=self._software)
@@ -72,6 +77,8 @@ class BundleService:
                     await self._import_frame(importer, read)
                     if throttle.is_due():
                         yield importer.view()
+            await self._import_schema_records(importer)
+            await self._update_definitions()
             await self._runtime.peers.ask()
             yield importer.view(done=True)
         finally:
@@ -92,6 +99,8 @@ class BundleService:
     async def _import_frame(self, importer: BundleImporter, read: Read) -> None:
         part, frame, checked = read
         peer, epoch, settle = importer.head.site, importer.epoch, importer.total.settled
+        if not isinstance(part, Records):
+            await self._import_schema_records(importer)
         if frame is None:
             assert isinstance(part, Watermarks)
             await self._runtime.storage.write(
@@ -106,6 +115,14 @@ class BundleService:
             await self._notify_peers(membership_changed=outcome.membership_changed, answered=bool(outcome.answered))
         else:
             importer.repeat(frame)
+
+    async def _import_schema_records(self, importer: BundleImporter) -> None:
+        """Store the preamble's schema records, after the records that admit their signers and before any event."""
+        peer = importer.head.site
+        while importer.schema_records:
+            job = partial(ingest.commit_schema_records, peer=peer, records=importer.schema_records.pop(0))
+            importer.total.add(await self._runtime.storage.transact(job, peer))
+            self._runtime.peers.log_grew()
 
     async def _recipient(self, peer: str | None) -> Member | None:
         """Return the member with this name or site ID. Raises UsageError if this copy may not publish."""

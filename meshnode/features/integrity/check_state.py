@@ -16,12 +16,13 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.members.membership import load_membership
 from meshnode.errors import CodecError, CorruptStateError, EnvelopeError
 from meshnode.model.record import split_record_untrusted
+from meshnode.model.schema_codec import split_schema_record_untrusted
 from meshnode.store.delivery import bundles, frontier, policies
-from meshnode.store.log import changes, epochs
+from meshnode.store.log import changes, epochs, schema_records
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import adopted_files, catalog, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, shapes
 
 UNREADABLE: Final = (
     *(CorruptStateError, CodecError, EnvelopeError, msgspec.DecodeError, struct.error),
@@ -34,10 +35,11 @@ RECEIVING: Final = ("inbound", "acks")
 _REPAIRED_IN_PLACE: Final = frozenset(
     f"meshnode_{name}" for name in (*SENDING, *RECEIVING, "requests", "log", "rows", "log_counts", "held")
 )
-_COUNTERS: Final = ("next_", "indirect_before_", "links", "policy_generation")  # prefixes of meta names
+_COUNTERS: Final = ("next_", "indirect_before_", "links", "policy_generation", "schema_generation")  # name prefixes
 _SEQUENCES: Final = (
     (meta.NEXT_CHANGE, "SELECT max(seq) FROM meshnode_changes"),
     ("next_record_position", "SELECT max(position) FROM meshnode_records"),
+    ("next_record_position", "SELECT max(position) FROM meshnode_schema_records"),
 )
 
 
@@ -90,6 +92,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
     for entry in TableNumbers().known(tx):
         shapes.read(tx, entry.no or 0)
     adopted_files.read_all(tx)
+    origins.read(tx)
     for (site_no,) in tx.execute("SELECT DISTINCT site_no FROM meshnode_bundles").fetchall():
         bundles.for_peer(tx, site_no)
     for (change,) in tx.execute("SELECT change FROM meshnode_changes"):
@@ -110,6 +113,12 @@ def _record_faults(tx: Tx) -> Iterator[str]:
         if blake3_256(data) != record_id:
             yield f"membership record {position} does not match its id"
         elif verified and (key := membership.key_of(envelope.kid)) is not None:
+            check_signature(envelope, mesh_id, key)
+    schema_records.definitions(tx)
+    schema_records.version_changes(tx)
+    for data in schema_records.raw_records(tx):
+        envelope = split_schema_record_untrusted(data)
+        if (key := membership.key_of(envelope.kid)) is not None:
             check_signature(envelope, mesh_id, key)
     if {site for (site,) in tx.execute("SELECT site FROM meshnode_keyring")} != membership.by_site.keys():
         yield "the membership records do not match the keyring"

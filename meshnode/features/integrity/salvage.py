@@ -37,7 +37,7 @@ from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.store.tables import adopted_files, catalog, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, shapes
 from meshnode.store.tables.manifest import Manifest
 
 # The values of `meshnode_meta` that are carried over, each with the reader that validates it.
@@ -46,6 +46,7 @@ _KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
     meta.INCARNATION: lambda tx: meta.read_bytes(tx, meta.INCARNATION),
     meta.STRIDE: meta.read_stride,
     "policy": policies.read,
+    origins.ORIGINS: origins.read,
     DUPLICATE_IDENTITY: lambda _tx: None,
     adopted_files.OLD_JOURNAL: lambda _tx: None,
     adopted_files.CAPTURED_BEFORE: lambda tx: meta.read_counter(tx, adopted_files.CAPTURED_BEFORE),
@@ -157,7 +158,8 @@ class Rebuilder:
 
     def _restore_records(self, context: Context, tx: Tx) -> None:
         stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))
-        records = [data for data in chain(self._manifest.records, stored) if type(data) is bytes]
+        schema = (row.get("record") for row in self._source.rows(tx, "meshnode_schema_records", verified=True))
+        records = [data for data in chain(self._manifest.records, stored, schema) if type(data) is bytes]
         add_records(context, tx, records, peer=None)
         if context.site not in context.membership.by_site:
             raise StoreError(_NO_MEMBERSHIP)

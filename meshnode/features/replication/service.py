@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -29,7 +30,14 @@ _MAX_PAUSE_S = 0.1
 
 
 class ReplicationService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, unfinished_files: Callable[[], Awaitable[dict[str, str]]]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        mesh: Mesh,
+        unfinished_files: Callable[[], Awaitable[dict[str, str]]],
+        update_definitions: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._update_definitions = update_definitions
         self._unfinished_files = unfinished_files  # of a stopped node
         self._runtime = runtime
         self._mesh = mesh
@@ -106,6 +114,9 @@ class ReplicationService:
         end, hurry_at = loop.time() + timeout_s, 0.0
         while True:
             files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(end):
+                    await self._update_definitions()
             changed, begun = self._runtime.storage.changed.listen(), loop.time()
             confirmed = {site_text(site) for site, each in self._mesh.peer_states.items() if each.offered is not None}
             current = {site_text(site) for site, each in self._mesh.peer_states.items() if each.report_current}

@@ -22,7 +22,8 @@ from meshnode.store.delivery.outbound_stream import (
     read_staged,
 )
 from meshnode.store.delivery.resend_queue import EVENT, RECORD
-from meshnode.store.log import event_counts
+from meshnode.store.delivery.schema_filter import SchemaFilter
+from meshnode.store.log import event_counts, schema_records
 from meshnode.store.sqlite.database import Queryable
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import BUNDLE_PATH, GroupName
@@ -92,7 +93,7 @@ def backlog(
         settled_no=outbound.settled_no if outbound else 0,
         events_behind=behind + queued_events + resent[EVENTS_RESENT],
         waiting=waiting,
-        records_behind=records_after(reads, at.record_cursor) + queued_records + resent[RECORDS_RESENT],
+        records_behind=records_after(reads, stream, at.record_cursor, allows) + queued_records + resent[RECORDS_RESENT],
         staged=len(staged),
         attempts=staged[0].attempts if staged else 0,
         reoffers=queued_events + queued_records,
@@ -220,9 +221,13 @@ def _others_from(at: Outbound) -> int:
     return at.cursor if at.offer_cursor is None else at.offer_cursor
 
 
-def records_after(reads: Queryable, cursor: int) -> int:
-    """Count the records after a cursor."""
-    return int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
+def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows) -> int:
+    """Count the records after a cursor, except schema records that the peer signed or may not receive."""
+    count = int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
+    signers = {signer for _, signer, *_ in schema_records.subjects(reads, cursor)} - {stream.peer}
+    if signers:
+        count += len(SchemaFilter(reads, policies.read(reads), allows, signers).positions(cursor))
+    return count
 
 
 def _count(reads: Queryable, stream: Stream, table: str, condition: str, value: int) -> int:

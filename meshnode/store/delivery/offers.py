@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS, MIB
 from meshnode.model.hlc import Hlc
+from meshnode.store.delivery.schema_filter import SchemaFilter
 from meshnode.store.log import event_log, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
@@ -20,6 +22,29 @@ SCAN_BYTES: Final = 16 * MIB  # the same limit for the bytes of filtered-out eve
 
 Allowed = Callable[[int, "int | bytes"], bool]
 """Returns whether the peer may receive an event, given its table number and stored physical time."""
+
+
+_RECORDS: Final = (
+    "SELECT position, record, record_id, NULL, NULL, NULL, NULL FROM meshnode_records WHERE position {0} ? UNION ALL"
+    " SELECT position, record, record_id, signer, schema, name, raw FROM meshnode_schema_records WHERE position {0} ?"
+    " ORDER BY position"
+)
+
+
+class RecordFilter(NamedTuple):
+    """Selects the records that a peer may receive."""
+
+    skip: Container[bytes] = ()  # ids of membership records
+    schema: SchemaFilter | None = None  # None allows no schema record
+
+    def allows(self, row: Sequence[Any]) -> bool:
+        """Return whether a row of `_RECORDS` may be sent."""
+        if row[3] is None:
+            return row[2] not in self.skip
+        return self.schema is not None and self.schema(*row[3:])
+
+
+MEMBERSHIP_RECORDS: Final = RecordFilter()
 
 
 @dataclass(slots=True)
@@ -183,27 +208,24 @@ def newest_of(tx: Tx, site_no: int, after: int, limit: int) -> list[int]:
     return [row[0] for row in takewhile(lambda row: row[0] > after, rows)]
 
 
-def records_after(tx: Tx, position: int, skip: Container[bytes] = ()) -> Offer:
-    """Return the next records, except those whose id is in `skip` (profile §9)."""
+def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECORDS) -> Offer:
+    """Return the next records that the filter allows (profile §9)."""
     offer = Offer.after(position)
-    rows = tx.execute(
-        "SELECT position, record, record_id FROM meshnode_records WHERE position > ? ORDER BY position LIMIT ?",
-        (position, BATCH_EVENTS + 1),
-    )
-    for row_position, record, record_id in rows:
-        if record_id not in skip and not offer.add(row_position, _checked_record(row_position, record, record_id)):
-            return offer
-        offer.scanned_to = row_position
+    with closing(tx.execute(_RECORDS.format(">"), (position, position))) as rows:
+        for row in rows:
+            if allowed.allows(row) and not offer.add(row[0], _checked_record(*row[:3])):
+                return offer
+            offer.scanned_to = row[0]
     offer.exhausted = True
     return offer
 
 
-def records_at(tx: Tx, positions: Iterable[int], skip: Container[bytes] = ()) -> tuple[Offer, list[int]]:
-    """Return the records at `positions`, and the positions handled."""
+def records_at(tx: Tx, positions: Iterable[int], allowed: RecordFilter = MEMBERSHIP_RECORDS) -> tuple[Offer, list[int]]:
+    """Return the records at `positions` that the filter allows, and the positions handled."""
     offer, done = Offer.after(0), []
     for position in positions:
-        row = tx.execute("SELECT record, record_id FROM meshnode_records WHERE position = ?", (position,)).fetchone()
-        if row is not None and row[1] not in skip and not offer.add(position, _checked_record(position, *row)):
+        rows = tx.execute(_RECORDS.format("="), (position, position)).fetchall()
+        if rows and allowed.allows(rows[0]) and not offer.add(position, _checked_record(*rows[0][:3])):
             break
         done.append(position)
     return offer, done
@@ -212,8 +234,7 @@ def records_at(tx: Tx, positions: Iterable[int], skip: Container[bytes] = ()) ->
 def _checked_record(position: int, record: object, record_id: object) -> bytes:
     if type(record) is not bytes or blake3_256(record) != record_id:
         raise CorruptStateError(
-            f"the membership record at position {position} cannot be read, so sync stops there. To continue, "
-            f"{REPAIR_ADVICE}"
+            f"the record at position {position} cannot be read, so sync stops there. To continue, {REPAIR_ADVICE}"
         )
     return record
 

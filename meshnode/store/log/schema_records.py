@@ -56,6 +56,12 @@ def raw_records(tx: Queryable) -> list[bytes]:
     return [row[0] for row in tx.execute("SELECT record FROM meshnode_schema_records ORDER BY position")]
 
 
+def subjects(tx: Queryable, after: int = 0) -> list[tuple[int, bytes, str | None, str | None, int]]:
+    """Return the position, signer, schema, table and raw flag of each record after a position."""
+    query = "SELECT position, signer, schema, name, raw FROM meshnode_schema_records WHERE position > ? ORDER BY 1"
+    return list(tx.execute(query, (after,)).fetchall())
+
+
 def is_stored(tx: Queryable, record_id: bytes) -> bool:
     """Return whether the record is stored."""
     query = "SELECT 1 FROM meshnode_schema_records WHERE record_id = ?"

@@ -1,0 +1,1 @@
+"""Publishing the definitions of this device's tables, and creating the tables that other members define."""

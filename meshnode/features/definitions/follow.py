@@ -1,0 +1,152 @@
+"""Create the tables that members define, and add or rename the columns that they add or rename (profile §21).
+
+The SQL is generated from validated names and types. Nothing is dropped, and an incompatible definition changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TypeAlias
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema import alter, registry
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import NotFoundError, RegistrationError
+from meshnode.features.definitions.compatibility import affinity, are_compatible, has_usable_key
+from meshnode.features.definitions.describe import definition_of
+from meshnode.limits import AUTOMATIC_CHANGES, AUTOMATIC_TABLES, PAYLOAD_COLUMNS, RENAMES_PER_TABLE
+from meshnode.model.policy import TableClass
+from meshnode.model.record import READER
+from meshnode.model.schema_records import ColumnDefinition, TableDefinition
+from meshnode.store.delivery.schema_filter import replicates
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import renames
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import table_exists
+from meshnode.store.tables.origins import Origin
+from meshnode.store.tables.renames import Rename
+from meshnode.store.tables.table_writer import is_row_level
+
+Sources: TypeAlias = Mapping[tuple[str, str], Sequence[TableDefinition]]
+
+
+def read_sources(context: Context, tx: Tx) -> Sources:
+    """Return the current definitions by members that may write, by table and oldest first.
+
+    This site's own are included, because a restored device gets back definitions that are newer than its tables.
+    """
+    sources = defaultdict(list)
+    for site, body in sorted(schema_records.definitions(tx), key=lambda each: each.body.issued):
+        member = context.membership.by_site.get(site)
+        may_write = member is not None and member.cutoff is None and member.role != READER
+        if may_write and not body.removed and has_usable_key(body):
+            sources[body.schema, body.table].append(body)
+    return sources
+
+
+class Follower:
+    """Applies definitions within one transaction, and records the tables that it creates in `origins`."""
+
+    def __init__(self, context: Context, tx: Tx, origins: dict[int, Origin], *, shared_file: bool) -> None:
+        self._context = context
+        self._tx = tx
+        self._origins = origins
+        self._shared_file = shared_file  # the store is in an application's database
+        self._changes = 0
+
+    def follow(self, sources: Sources) -> None:
+        """Apply the definitions that the scope and policy accept, making at most AUTOMATIC_CHANGES changes."""
+        for (schema, name), definitions in sources.items():
+            entry = self._context.tables.entry(self._tx, schema, name)
+            if not self._is_wanted(entry, definitions):
+                continue
+            if not entry.registered and self._may_create(entry, definitions):
+                self._create(entry, definitions)
+            for definition in definitions:
+                self._merge(entry, definition)
+            if self._changes >= AUTOMATIC_CHANGES:
+                return
+
+    def _is_wanted(self, entry: TableEntry, definitions: Sequence[TableDefinition]) -> bool:
+        policy = self._context.policy
+        raw = not entry.registered and any(each.raw for each in definitions)
+        if entry.no in self._context.adopted or not policy.scope.contains(entry.schema, entry.name):
+            return False
+        if self._shared_file and any(each.by_sql or each.file for each in definitions):
+            return False  # the application's own CREATE or ALTER TABLE would fail
+        return replicates(self._tx, policy, entry.schema, entry.name, raw=raw)
+
+    def _may_create(self, entry: TableEntry, definitions: Sequence[TableDefinition]) -> bool:
+        context, tx = self._context, self._tx
+        own = schema_records.definition_by(tx, context.site, entry.schema, entry.name)
+        if (own is not None and own.removed) or table_exists(tx, entry.text) or not are_compatible(definitions):
+            return False
+        if sum(origin.automatic for origin in self._origins.values()) >= AUTOMATIC_TABLES:
+            self._report(entry, f"at most {AUTOMATIC_TABLES} tables are created automatically")
+            return False
+        # A table that the application has dropped is still registered, and keeps its name.
+        return all(each.text.lower() != entry.text.lower() for each in context.tables.registered(tx))
+
+    def _create(self, entry: TableEntry, definitions: Sequence[TableDefinition]) -> None:
+        context, tx, first = self._context, self._tx, definitions[0]
+        key, columns = ({each.name: self._type_of(each) for each in part} for part in (first.key, first.columns))
+        spec = TableSpec(entry.schema, entry.name, key, columns)
+        try:
+            registry.check_spec(spec)
+        except RegistrationError as error:
+            self._report(entry, str(error))
+            return
+        number = context.tables.number(tx, entry)
+        former = [Rename(old, column.name) for column in first.columns for old in column.former_names]
+        if former and not renames.read(tx, number):
+            renames.write(tx, number, former[:RENAMES_PER_TABLE])
+        if any(each.raw for each in definitions):
+            context.tables.set_class(tx, entry, TableClass.RAW)
+        registry.register(context, tx, spec)
+        self._origins[number] = Origin(automatic=True)
+        self._changes += 1
+
+    def _merge(self, entry: TableEntry, definition: TableDefinition) -> None:
+        table = self._context.destination(self._tx, entry)
+        if table is None or all(column.name in table.columns for column in definition.columns):
+            return
+        if not are_compatible((definition_of(self._tx, entry, table), definition)):
+            return
+        for column in definition.columns:
+            table = self._context.destination(self._tx, entry)
+            if table is not None and column.name not in table.columns and self._changes < AUTOMATIC_CHANGES:
+                # A column that cannot be added or renamed is reported as a mismatch.
+                with suppress(RegistrationError, NotFoundError):
+                    self._changes += self._alter(entry, table, column)
+
+    def _alter(self, entry: TableEntry, table: ReplicatedTable, column: ColumnDefinition) -> bool:
+        """Rename or add a column that the table lacks. Return whether the table changed."""
+        old = next((name for name in column.former_names if name in table.columns), None)
+        if old is not None:
+            if column.name in table.columns[old].former_names or affinity(column) is not table.columns[old].affinity:
+                return False
+            alter.rename_column(self._context, self._tx, entry, old, column.name)
+        else:
+            had = self._origins.get(table.no, Origin()).columns | table.aliases.keys()
+            if not had.isdisjoint((column.name, *column.former_names)) or len(table.columns) >= PAYLOAD_COLUMNS:
+                return False
+            alter.add_column(self._context, self._tx, entry, column.name, self._type_of(column))
+        return True
+
+    def _type_of(self, column: ColumnDefinition) -> str:
+        """Return the column's type, or its affinity's name if the type has a word that SQLite reserves."""
+        try:
+            self._tx.execute(f"EXPLAIN SELECT CAST(1 AS {column.type})").fetchall()
+        except self._context.env.sqlite.Error as error:
+            if not is_row_level(error):
+                raise
+            return affinity(column).value
+        return column.type
+
+    def _report(self, entry: TableEntry, reason: str) -> None:
+        sample = f"table {entry.text!r} was not created: {reason}"
+        self._context.record_notice(self._tx, "schema-limit", None, sample, table=entry.text)
