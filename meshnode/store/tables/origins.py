@@ -35,4 +35,4 @@ def read(tx: Tx) -> dict[int, Origin]:
 
 def write(tx: Tx, origins: Mapping[int, Origin]) -> None:
     """Replace the origins."""
-    meta.write(tx, ORIGINS, msgspec.msgpack.encode(origins, order="deterministic"))
+    meta.write(tx, ORIGINS, msgspec.msgpack.encode(origins))
