@@ -63,3 +63,21 @@ def test_the_release_opens_keys_that_the_current_build_protected(build_of, tmp_p
     new.run("identity", "protect", "--new-passphrase-fd", "0", stdin=PASSPHRASE)
     old.run("identity", "unprotect", "--passphrase-fd", "0", stdin=PASSPHRASE)
     assert (old.home / "site.key").read_bytes() == plain
+
+
+def test_the_release_meets_no_table_definition_and_gets_them_after_an_upgrade(build_of, tmp_path):
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE))
+    host.run("init", "--name", "host")
+    host.run(*NOTES)
+    host.run("put", "notes", "id=n1", "title=Milk")
+    with host.running() as address:
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+        host.run("export-events", tmp_path / "bundle", "--for", "guest")
+        assert guest.json("import-events", tmp_path / "bundle")["records_dropped"] == 0
+        with guest.running(address):
+            host.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+        assert sql(guest.home / "meshnode.db", "SELECT kind FROM meshnode_notices WHERE kind = 'malformed'") == []
+        upgraded = Device(guest.home)
+        with upgraded.running(address):
+            upgraded.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+            assert titles(upgraded) == {"n1": "Milk"}

@@ -20,6 +20,7 @@ from meshnode.limits import AUTOMATIC_CHANGES, AUTOMATIC_TABLES, PAYLOAD_COLUMNS
 from meshnode.model.policy import TableClass
 from meshnode.model.record import READER
 from meshnode.model.schema_records import ColumnDefinition, TableDefinition
+from meshnode.model.tokens import is_internal
 from meshnode.store.delivery.schema_filter import replicates
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
@@ -106,7 +107,8 @@ class Follower:
             renames.write(tx, number, former[:RENAMES_PER_TABLE])
         if any(each.raw for each in definitions):
             context.tables.set_class(tx, entry, TableClass.RAW)
-        registry.register(context, tx, spec)
+        tx.execute(registry.create_sql(spec))
+        registry.register(context, tx, TableSpec(entry.schema, entry.name))
         self._origins[number] = Origin(automatic=True)
         self._changes += 1
 
@@ -127,7 +129,8 @@ class Follower:
         """Rename or add a column that the table lacks. Return whether the table changed."""
         old = next((name for name in column.former_names if name in table.columns), None)
         if old is not None:
-            if column.name in table.columns[old].former_names or affinity(column) is not table.columns[old].affinity:
+            current = table.columns[old]
+            if column.name in current.former_names or is_internal(column.name) or affinity(column) != current.affinity:
                 return False
             alter.rename_column(self._context, self._tx, entry, old, column.name)
         else:
