@@ -40,6 +40,7 @@ if TYPE_CHECKING:
         RowExplanation,
         RowView,
         Status,
+        TableDetails,
         TableDigest,
         TableView,
         WaitResult,
@@ -74,6 +75,7 @@ if TYPE_CHECKING:
         SyncRequest,
         SyncStateView,
     )
+    from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
     from meshnode.control.attached.app import Attached, attach
     from meshnode.control.attached.blocking import BlockingAttached
@@ -189,6 +191,7 @@ __all__ = [
     "MembershipError",
     "MeshError",
     "MetricView",
+    "MismatchView",
     "NearbyView",
     "NoRoomError",
     "Node",
@@ -206,6 +209,7 @@ __all__ = [
     "RegistrationError",
     "ReleasedView",
     "ReloadView",
+    "RemovedTableView",
     "RequestView",
     "RestoreView",
     "RetentionReport",
@@ -226,6 +230,7 @@ __all__ = [
     "SyncStateView",
     "Table",
     "TableClass",
+    "TableDetails",
     "TableDigest",
     "TableView",
     "Transaction",
@@ -285,6 +290,7 @@ _MODULES = {
     "features.tables.transaction": "Transaction WritableTable",
     "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView",
     "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
+    "api.views.schema": "MismatchView RemovedTableView",
     "features.tables.where": "Where",
 }
 """The module of each public name. The default is `api.views.common`."""

@@ -39,6 +39,7 @@ from meshnode.api.views.common import (
     RowExplanation,
     RowView,
     Status,
+    TableDetails,
     TableDigest,
     TableView,
     Values,
@@ -53,6 +54,7 @@ from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
+from meshnode.api.views.schema import RemovedTableView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
 from meshnode.errors import (
     BundleError,
@@ -165,7 +167,38 @@ class Operations:
 
         `key` and `columns` map column names to SQLite types. `own_numbers` allows an INTEGER PRIMARY KEY, whose values
         the application must keep unique across devices. Adding a table again changes only its `table_class`, if given
-        (see `classify`). Raises RegistrationError if the table cannot be replicated (profile §5).
+        (see `classify`). Raises RegistrationError if the table cannot be replicated (profile §5). The result's
+        `warnings` name types such as STRING, which SQLite treats as numeric.
+        """
+
+    @operation("table_details", raises=(NotFoundError,), reads=True)
+    async def show_table(self, table: str) -> TableDetails:
+        """Return a table's definition, and how the other members' definitions differ.
+
+        Raises NotFoundError unless this device has or removed the table, or is reported to lack it.
+        """
+
+    @operation("tables", raises=(NotFoundError, RegistrationError))
+    async def alter_table(
+        self,
+        table: str,
+        *,
+        add_columns: Mapping[str, str] | None = None,
+        rename_columns: Mapping[str, str] | None = None,
+    ) -> TableView:
+        """Rename and then add columns, atomically. Repeating a change does nothing.
+
+        `add_columns` maps names to SQLite types, and `rename_columns` maps old names to new ones. A renamed column
+        keeps its values on every device. Raises RegistrationError for an adopted table, a key column, or a name that
+        the table has or had.
+        """
+
+    @operation("tables", raises=(NotFoundError, RegistrationError))
+    async def remove_table(self, table: str) -> RemovedTableView:
+        """Stop replicating a table on this device. Its rows stay in the database, and other devices keep the table.
+
+        `add_table` brings it back and fetches the changes made meanwhile. Raises RegistrationError for an adopted
+        table.
         """
 
     @operation("tables", raises=(NotFoundError,))
@@ -285,6 +318,8 @@ class Operations:
         existing: str | None = None,
         references: Mapping[str, str] | None = None,
         id_block: int | None = None,
+        missing: str | None = None,
+        check_versions: bool | None = None,
         dry_run: bool = False,
     ) -> AdoptedView:
         """Back up an application's SQLite file, and sync it from now on. `adopted_files` shows the progress.
@@ -293,7 +328,9 @@ class Operations:
         names of two files apart. `existing` is "copy" or "merge", and says what the file's rows are if their ids
         overlap with the mesh's. `references` maps `table.column` to its parent table where the schema does not.
         `id_block` is the number of ids that a device takes at a time. `own_numbers` and `table_class` are as for
-        `add_table`. Call it again to add tables or change these answers.
+        `add_table`. `missing` is "delete" or "restore", and says what becomes of the rows that a table rebuild left out.
+        With `check_versions=False`, changes do not wait for migrations. Call it again to add tables or change these
+        answers.
 
         Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync or a name is taken.
         """
@@ -329,6 +366,7 @@ class Operations:
         """Wait up to `timeout_s` seconds until this node and every active member have all of each other's events.
 
         `live_only` considers only connected members. A timeout is not an error: check `complete` in the result.
+        The result also lists `mismatches`, which can keep delivered values out of a table.
         """
 
     @operation("replication")

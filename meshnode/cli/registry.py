@@ -60,13 +60,17 @@ COMMANDS: Final = (
     CommandSpec(
         "table",
         "tables",
-        "add, list or classify tables",
+        "add, show, alter or remove tables",
         [
             "table list",
             "table add notes --key id:TEXT --column title:TEXT",
             "table add readings --class raw",
             "table list --output json",
+            "table show notes",
+            "table alter notes --add-column due:TEXT",
+            "table alter notes --rename-column due=deadline",
             "table class drafts private",
+            "table remove drafts",
         ],
     ),
     CommandSpec(

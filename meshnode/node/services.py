@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from meshnode.features.integrity.service import IntegrityService
     from meshnode.features.members.queries import MemberQueries
     from meshnode.features.members.service import MemberService
+    from meshnode.features.mismatches.service import TableDetailService
     from meshnode.features.pairing.service import PairingService
     from meshnode.features.reconcile.service import ReconcileService
     from meshnode.features.replication.service import ReplicationService
@@ -88,6 +89,12 @@ class Services:
         return DefinitionService(runtime, lambda: self.mesh.settings.config if runtime.running else runtime.home.config)
 
     @cached_property
+    def table_details(self) -> TableDetailService:
+        from meshnode.features.mismatches.service import TableDetailService
+
+        return TableDetailService(self.mesh)
+
+    @cached_property
     def adoption(self) -> AdoptionService:
         from meshnode.features.adoption.service import AdoptionService
 
@@ -103,6 +110,7 @@ class Services:
     def replication(self) -> ReplicationService:
         from meshnode.features.adoption.status import unfinished_work
         from meshnode.features.replication.service import ReplicationService
+        from meshnode.features.status.overview import with_schema_report
 
         runtime = self._runtime
         return ReplicationService(
@@ -110,6 +118,7 @@ class Services:
             self.mesh,
             lambda: runtime.storage.read(lambda tx: unfinished_work(tx, runtime.home.path)),
             lambda: self.definitions.update(),
+            lambda mesh, result: with_schema_report(mesh, runtime.home, result),
         )
 
     @cached_property

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from msgspec.structs import replace
+
 from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.common import (
     ChangeView,
@@ -23,9 +25,12 @@ from meshnode.store.delivery import policies
 from meshnode.store.log import notices
 from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
+from meshnode.store.tables import pending_rows, queries
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.token_keys import complete_key
+from meshnode.store.tables.type_names import type_warning
 
 NOTICES_SHOWN = 50  # in a status report
 
@@ -37,42 +42,37 @@ def table_views(tx: Tx) -> list[TableView]:
     """
     views = []
     left = queries.ROWS_COUNTED
-    for entry, destination in queries.registered_tables(tx):
-        horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None
-        if not isinstance(destination, ReplicatedTable):
-            views.append(
-                TableView(
-                    table=entry.text,
-                    key=[],
-                    columns=[],
-                    horizon=horizon,
-                    table_class=entry.table_class.value,
-                    unusable=destination,
-                )
-            )
-            continue
-        rows, withheld = queries.row_counts(tx, destination, left)
-        left -= rows
-        views.append(
-            TableView(
-                table=entry.text,
-                key=[
-                    ColumnView(name=each.name, type=each.declared, not_null=True)
-                    for each in destination.key
-                    if not is_internal(each.name)
-                ],
-                columns=[
-                    ColumnView(name=name, type=each.declared, not_null=each.not_null)
-                    for name, each in without_internal(destination.columns).items()
-                ],
-                rows=rows,
-                rows_more=not left,
-                withheld=withheld,
-                horizon=horizon,
-                table_class=entry.table_class.value,
-            )
-        )
+    for entry in TableNumbers().registered(tx):
+        views.append(table_view(tx, entry, left))
+        left -= views[-1].rows
     return views
+
+
+def table_view(tx: Tx, entry: TableEntry, rows_counted: int = queries.ROWS_COUNTED) -> TableView:
+    """Describe one registered table, counting up to `rows_counted` rows."""
+    horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None
+    view = TableView(table=entry.text, key=[], columns=[], horizon=horizon, table_class=entry.table_class.value)
+    table = open_replicated_table(tx, entry)
+    if isinstance(table, str):
+        return replace(view, unusable=table)
+    rows, withheld = queries.row_counts(tx, table, rows_counted)
+    warnings = list(filter(None, map(type_warning, (*table.key, *table.columns.values()))))
+    return replace(
+        view,
+        key=[
+            ColumnView(name=each.name, type=each.declared, not_null=True)
+            for each in table.key
+            if not is_internal(each.name)
+        ],
+        columns=[
+            ColumnView(name=name, type=each.declared, not_null=each.not_null, former_names=list(each.former_names))
+            for name, each in without_internal(table.columns).items()
+        ],
+        rows=rows,
+        rows_more=rows == rows_counted,
+        withheld=withheld,
+        warnings=[] if warnings and entry.no in pending_rows.adopted_tables(tx) else warnings,
+    )
 
 
 def table_classes(tx: Tx) -> dict[str, str]:

@@ -39,6 +39,7 @@ class LogEvent(StrEnum):
     CONFIG_REFUSED = "config-refused"  # ERROR: the previous settings stay in effect: reason
     PORT_REFUSED = "port-refused"  # WARNING: a configured port could not be opened: port, reason
     RETIRED = "retired"  # WARNING: this device is no longer a member: reason
+    COLUMN_TYPE = "column-type"  # WARNING: a table was given a type that SQLite treats as numeric: table, reason
     WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, reason
     DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: an invalid datagram from any source
     TRANSPORT_FAULT = "transport-fault"  # WARNING: a local QUIC failure closed a connection: work

@@ -128,6 +128,9 @@ async def _rows(ask: Asker) -> None:
     assert (await ask("check"))["differences"] == []
     await ask("evict", table=table, before_ms=1)
     await ask("rehydrate", table=table)
+    await ask("alter-table", table=table, add_columns={"unit": "TEXT"}, rename_columns={"n": "amount"})
+    assert (await ask("show-table", table=table))["definition"]["columns"][0]["former_names"] == ["n"]
+    assert (await ask("remove-table", table=table))["table"] == table
 
 
 async def _conflicts(b: Node, ask: Asker) -> None:

@@ -11,6 +11,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 
 from meshnode.api.views.pairing import CandidateView
+from meshnode.api.views.schema import MismatchView
 from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
 from meshnode.model.formatting import quoted
@@ -131,6 +132,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     phase: str = ""  # during adoption: "copying" (bytes), "reading" or "signing" (rows)
     done: int = 0
     total: int = 0
+    versions: list[str] = []  # changes that wait because devices run different versions of the application
 
 
 class Status(View, frozen=True, kw_only=True):
@@ -161,6 +163,8 @@ class Status(View, frozen=True, kw_only=True):
     held: int = 0
     waiting: dict[str, int] = {}  # held events per missing table
     unusable: dict[str, str] = {}  # registered tables that cannot sync, with reasons (profile §5)
+    mismatches: list[MismatchView] = []  # how other members' tables differ from this device's
+    mismatches_more: int = 0  # number omitted from `mismatches`
     files: list[AdoptedFileView] = []  # adopted databases
     open_invites: int = 0
     expired_invites: int = 0  # expired unused; removed when the next invite is created
@@ -184,6 +188,7 @@ class ColumnView(View, frozen=True, kw_only=True):
     name: str
     type: str = ""
     not_null: bool = False
+    former_names: list[str] = []  # events under these names still set the column
 
 
 class TableView(View, frozen=True, kw_only=True):
@@ -198,6 +203,16 @@ class TableView(View, frozen=True, kw_only=True):
     horizon: tuple[int, int] | None = None
     table_class: str = "shared"  # shared, raw or private (NEOTH)
     unusable: str = ""  # why the table cannot be replicated (profile §5)
+    warnings: list[str] = []  # column types that probably do not do what was intended
+
+
+class TableDetails(View, frozen=True, kw_only=True):
+    """A table, and how the other members' definitions of it differ."""
+
+    table: str
+    definition: TableView | None  # null if the table is not registered on this device
+    removed: bool = False  # by `remove_table`
+    mismatches: list[MismatchView] = []
 
 
 class PolicyView(View, frozen=True, kw_only=True):
@@ -357,6 +372,9 @@ class WaitResult(View, frozen=True, kw_only=True):
     members: int
     behind: list[BehindView] = []
     reason: str = ""  # why it is incomplete although no member is behind, such as having no connections
+    mismatches: list[MismatchView] = []  # as in `Status`; they do not affect `complete`
+    mismatches_more: int = 0  # number omitted from `mismatches`
+    versions: list[str] = []  # the `versions` of all adopted files
 
 
 class TableDigest(View, frozen=True, kw_only=True):

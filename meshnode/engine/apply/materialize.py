@@ -54,7 +54,7 @@ class Materializer:
         self._replay = replay  # a replay: ignored columns have already been counted
         self._states_only = states_only  # the tables already have these values
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
-        self._ignored: Counter[tuple[int, str]] = Counter()
+        self._ignored: Counter[tuple[int, str, bytes]] = Counter()  # by table, column and author
         self._changes: list[changes.ChangeRow] = []
         self.withheld: list[tuple[TableEntry, RowWrite]] = []
 
@@ -149,23 +149,21 @@ class Materializer:
                 continue
             accepted = destination.accepted(columns)
             if accepted is not columns:
-                self._count_ignored(destination, columns, accepted)
+                self._count_ignored(destination, event, accepted)
             fold.upsert(rank, accepted)
         return fold
 
-    def _count_ignored(
-        self, destination: ReplicatedTable, columns: Iterable[str], accepted: Mapping[str, Scalar]
-    ) -> None:
+    def _count_ignored(self, destination: ReplicatedTable, event: Event, accepted: Mapping[str, Scalar]) -> None:
         if self._replay:
             return
-        for name in columns:
+        for name in event.columns or ():
             if destination.aliases.get(name, name) not in accepted:
-                self._ignored[(destination.no, name)] += 1
+                self._ignored[(destination.no, name, event.site)] += 1
 
     def _note_drift(self, now_ms: int) -> None:
         """Record a notice if columns stay ignored for longer than a rolling upgrade should take (SSP/1 §13.6)."""
         for entry, _, _ in self._tables.values():
-            if not any(table_no == entry.no for table_no, _ in self._ignored):
+            if not any(table_no == entry.no for table_no, _, _ in self._ignored):
                 continue
             drifting = waiting.ignored_since(self._tx, entry.no or 0, now_ms - SCHEMA_DRIFT_MS, now_ms)
             if drifting:

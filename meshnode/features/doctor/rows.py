@@ -8,8 +8,10 @@ from dataclasses import dataclass, field
 from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, TableView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
+from meshnode.api.views.schema import MismatchView
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
+from meshnode.features.mismatches.comparison import UPGRADE
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
@@ -29,6 +31,9 @@ class TableFacts:
     waiting: Mapping[str, int] = field(default_factory=dict)  # held events per missing table
     lagging: tuple[LaggingView, ...] = ()
     now_ms: int = 0
+    mismatches: tuple[MismatchView, ...] = ()
+    mismatches_more: int = 0
+    versions: tuple[str, ...] = ()  # of the adopted files
 
 
 async def probe_tables(context: DiagnosticContext) -> TableFacts:
@@ -41,11 +46,14 @@ async def probe_tables(context: DiagnosticContext) -> TableFacts:
         status.waiting,
         tuple(status.lagging),
         context.now_ms,
+        tuple(status.mismatches),
+        status.mismatches_more,
+        tuple(f"{file.database}: {line}" for file in status.files for line in file.versions),
     )
 
 
 def evaluate_schema(facts: TableFacts) -> list[FindingView]:
-    """Check that every table can be replicated with all of its columns."""
+    """Check that every table can be replicated with all of its columns, and that the members define it alike."""
     findings = [
         failed("schema", f"table {each.table} cannot sync: {each.unusable}", "change the table as described")
         for each in facts.tables
@@ -59,6 +67,11 @@ def evaluate_schema(facts: TableFacts) -> list[FindingView]:
         )
         for each in facts.drift
     ]
+    findings += [warned("schema", each.message, each.advice) for each in facts.mismatches]
+    if facts.mismatches_more:
+        more = f"{facts.mismatches_more} more differences between the devices' tables"
+        findings.append(warned("schema", more, "`meshnode table show TABLE` lists those of one table"))
+    findings += [warned("schema", line, UPGRADE) for line in facts.versions]
     findings += [_unresolved(each) for each in facts.unresolved]
     return or_passed("schema", findings, f"{pluralize(len(facts.tables), 'table')}, no schema drift")
 

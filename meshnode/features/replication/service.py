@@ -13,7 +13,7 @@ from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateV
 from meshnode.errors import BehindError, NotFoundError
 from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.replication.peer_status import peer_views, wait_result
+from meshnode.features.replication.peer_status import MeshSnapshot, peer_views, wait_result
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
@@ -36,7 +36,9 @@ class ReplicationService:
         mesh: Mesh,
         unfinished_files: Callable[[], Awaitable[dict[str, str]]],
         update_definitions: Callable[[], Awaitable[None]],
+        add_schema_report: Callable[[MeshSnapshot, WaitResult], WaitResult],
     ) -> None:
+        self._add_schema_report = add_schema_report
         self._update_definitions = update_definitions
         self._unfinished_files = unfinished_files  # of a stopped node
         self._runtime = runtime
@@ -78,7 +80,15 @@ class ReplicationService:
 
     async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
         if self._runtime.running:
-            return await self._until_complete(timeout_s, live_only=live_only)
+            return await self._with_schema_report(await self._until_complete(timeout_s, live_only=live_only))
+        return await self._with_schema_report(await self._stored_result(live_only=live_only))
+
+    async def _with_schema_report(self, result: WaitResult) -> WaitResult:
+        if self._runtime.closed:
+            return result
+        return await self._mesh.read(lambda mesh: self._add_schema_report(mesh, result))
+
+    async def _stored_result(self, *, live_only: bool) -> WaitResult:
         result = wait_result(await self.peers(), live_only=live_only)
         if not result.complete:
             return replace(result, reason=NOT_RUNNING)
@@ -105,7 +115,7 @@ class ReplicationService:
             raise BehindError(
                 f"sync is incomplete after {timeout_s:g} s: {'; '.join(filter(None, [result.reason, who]))}"
             )
-        return result
+        return await self._with_schema_report(result)
 
     async def _until_complete(
         self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None, greeted: bool = False

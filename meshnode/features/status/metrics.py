@@ -18,12 +18,15 @@ from meshnode.api.views.common import PeerView
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.delivery.stream_status import oldest_unacknowledged_ms
+from meshnode.features.mismatches.report import find_mismatches
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to, peer_views
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.counters import Labels
 from meshnode.model.site import short_text
+from meshnode.model.tokens import is_internal
 from meshnode.runtime import row_queries
 from meshnode.runtime.meter import Meter
+from meshnode.store.log.held import ignored_columns
 from meshnode.store.tables import queries
 from meshnode.wire.stream_state import PATH
 
@@ -75,6 +78,8 @@ class StoredMetrics:
 
     events: int
     held: int
+    ignored: list[int]  # the number of values for each ignored column
+    mismatches: int
     rows: int
     tables: int
     notices: int
@@ -98,6 +103,8 @@ def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
     return StoredMetrics(
         events=events,
         held=held,
+        ignored=[each.values for each in ignored_columns(tx) if not is_internal(each.name)],
+        mismatches=len(find_mismatches(mesh)),
         rows=sum(view.rows for view in tables),
         tables=len(tables),
         notices=queries.notice_count(tx),
@@ -125,6 +132,9 @@ def collect_metrics(
 def _store_metrics(stored: StoredMetrics, database: Path) -> Iterator[MetricView]:
     yield single("meshnode_log_events", GAUGE, "Events that the log retains.", stored.events)
     yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", stored.held)
+    yield single("meshnode_ignored_columns", GAUGE, "Columns in events that a table here ignores.", len(stored.ignored))
+    yield single("meshnode_ignored_values", GAUGE, "Values ignored in those columns.", sum(stored.ignored))
+    yield single("meshnode_schema_mismatches", GAUGE, "Differences from other members' tables.", stored.mismatches)
     yield single("meshnode_tables", GAUGE, "Registered tables.", stored.tables)
     yield single(
         "meshnode_rows",

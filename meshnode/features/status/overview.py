@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from meshnode import __version__
-from meshnode.api.views.common import ConflictCounts, Status
+from meshnode.api.views.common import ConflictCounts, Status, WaitResult
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.status import file_views
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.members.roster import membership_warnings
+from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
 from meshnode.features.pairing import invite_management, invite_store
 from meshnode.features.replication.lag import GROUPS_SHOWN
 from meshnode.features.replication.peer_status import MeshSnapshot, lagging_groups, peer_views
@@ -30,7 +33,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
     """Build the status. `incarnation` comes from the home and is None if unreadable (profile §8)."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     lagging, gone = lagging_groups(mesh), read_move_marker(home)
-    tables = row_queries.table_views(tx)
+    tables, mismatches = row_queries.table_views(tx), find_mismatches(mesh)
     events, waiting = queries.event_counts(tx)
     return Status(
         running=False,
@@ -53,6 +56,8 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         held=waiting,
         waiting=queries.held_tables(tx) if waiting else {},
         unusable={view.table: view.unusable for view in tables if view.unusable},
+        mismatches=mismatches[:MISMATCHES_SHOWN],
+        mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
         files=file_views(tx, home.path),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
@@ -67,6 +72,17 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         ],
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
+    )
+
+
+def with_schema_report(mesh: MeshSnapshot, home: Home, result: WaitResult) -> WaitResult:
+    """Add the differences between the devices' tables and application versions to the result of `wait`."""
+    mismatches = find_mismatches(mesh)
+    return replace(
+        result,
+        mismatches=mismatches[:MISMATCHES_SHOWN],
+        mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
+        versions=[f"{file.database}: {line}" for file in file_views(mesh.tx, home.path) for line in file.versions],
     )
 
 

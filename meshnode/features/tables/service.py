@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from meshnode.api.json_values import validate_values
@@ -16,15 +17,24 @@ from meshnode.api.views.common import (
     parse_table,
     table_text,
 )
+from meshnode.api.views.schema import RemovedTableView
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, classify
+from meshnode.engine.schema import alter, removal
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.errors import UsageError
+from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.queries import TableQueries
 from meshnode.features.tables.row_writes import Write, receipt_of, write_rows
 from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.features.tables.undelivered import undelivered_warnings
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import removed_tables
+from meshnode.util.log_events import LogEvent, log_event
+
+logger = logging.getLogger(__name__)
 
 
 class TableService:
@@ -65,13 +75,64 @@ class TableService:
         )
         if not adopted and await self._runtime.write(register):
             await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
-        return next(view for view in await self._queries.tables() if view.table == text)
+        return await self._changed_table(text)
+
+    async def alter_table(
+        self,
+        table: str,
+        *,
+        add_columns: Mapping[str, str] | None = None,
+        rename_columns: Mapping[str, str] | None = None,
+    ) -> TableView:
+        schema, name = parse_table(table)
+        added, renamed = dict(add_columns or {}), dict(rename_columns or {})
+        if not added and not renamed:
+            raise UsageError("nothing to change: give a column to add or to rename")
+
+        def change(context: Context, tx: Tx) -> None:
+            entry = context.tables.named(tx, schema, name)
+            for old, new in renamed.items():
+                alter.rename_column(context, tx, entry, old, new)
+            for column, declared in added.items():
+                alter.add_column(context, tx, entry, column, declared)
+
+        await self._runtime.write(lambda engine: engine.context.transact(lambda tx: change(engine.context, tx)))
+        return await self._changed_table(table_text(schema, name))
+
+    async def remove_table(self, table: str) -> RemovedTableView:
+        (schema, name), linked = parse_table(table), self._runtime.peers.linked
+
+        def remove(context: Context, tx: Tx) -> tuple[list[str], PolicyChange]:
+            entry = context.tables.named(tx, schema, name)
+            return undelivered_warnings(context, tx, entry), removal.remove_table(context, tx, entry, linked=linked)
+
+        warnings, change = await self._runtime.write(
+            lambda engine: engine.context.transact(lambda tx: remove(engine.context, tx))
+        )
+        if change.any:
+            await self._runtime.peers.policy_changed(change)
+        return RemovedTableView(table=table_text(schema, name), warnings=warnings)
+
+    async def _changed_table(self, text: str) -> TableView:
+        """Describe a table that was just added or altered, and log its warnings."""
+        view = next((view for view in await self._queries.tables() if view.table == text), None)
+        if view is None:
+            raise NotFoundError(f"table {text!r} was removed meanwhile")
+        for warning in view.warnings:
+            log_event(logger, logging.WARNING, LogEvent.COLUMN_TYPE, table=text, reason=warning)
+        return view
 
     async def classify(self, table: str, table_class: str) -> PolicyView:
         (schema, name), wanted, linked = parse_table(table), parse_class(table_class), self._runtime.peers.linked
-        change = await self._runtime.storage.write(
-            lambda engine: classify(engine.context, schema, name, wanted, linked=linked)
-        )
+
+        def set_class(engine: Engine) -> PolicyChange:
+            with engine.context.transaction() as tx:
+                removed = removed_tables.former_class(tx, engine.context.tables.named(tx, schema, name).no)
+            if removed:
+                raise NotFoundError(f"table {table!r} was removed: add it again, with the class that it should have")
+            return classify(engine.context, schema, name, wanted, linked=linked)
+
+        change = await self._runtime.storage.write(set_class)
         if change.any:
             await self._runtime.peers.policy_changed(change)
         return await self._policy()

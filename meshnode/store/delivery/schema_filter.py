@@ -19,7 +19,8 @@ _FILTER: Final = "schema_filter_{}_{}"  # meta key, per stream: the filter under
 def replicates(tx: Queryable, policy: Policy, schema: str, table: str, *, raw: bool) -> bool:
     """Return whether the policy replicates a defined table. `raw` is its class at the definition's signer."""
     found = tx.execute(
-        "SELECT class FROM meshnode_tables WHERE schema = ? AND name IN (?, ?)", (schema, table, plain_name(table))
+        "SELECT coalesce(removed_class, class) FROM meshnode_tables WHERE schema = ? AND name IN (?, ?)",
+        (schema, table, plain_name(table)),
     )
     classes = [TableClass(name) for (name,) in found.fetchall()]
     return all(policy.days(each) for each in (*classes, TableClass.RAW if raw else TableClass.SHARED))

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import IGNORED_COLUMNS_PER_TABLE
@@ -12,6 +11,22 @@ from meshnode.store.sqlite.database import Tx
 
 OTHER_COLUMNS: Final = ""
 """The name under which ignored columns past the limit are counted. It is not a valid column name."""
+
+
+class IgnoredColumn(NamedTuple):
+    """A payload column that its table did not accept."""
+
+    table_no: int
+    name: str
+    values: int
+    last_ms: int
+    site: bytes | None  # the author of the latest value, if known
+
+
+def held_groups(tx: Tx) -> list[tuple[bytes, int, int]]:
+    """Return the site, table number and event count of each group with held events."""
+    sql = "SELECT site, table_no, events FROM meshnode_held JOIN meshnode_sites ON no = site_no WHERE events > 0"
+    return list(tx.execute(sql))
 
 
 def held_bytes(tx: Tx, site_no: int) -> int:
@@ -61,11 +76,11 @@ def release_table(tx: Tx, table_no: int) -> None:
     tx.execute("DELETE FROM meshnode_held WHERE table_no = ?", (table_no,))
 
 
-def count_ignored(tx: Tx, counts: Mapping[tuple[int, str], int], now_ms: int) -> None:
-    """Count payload columns that the table did not accept (SSP/1 §13.6). Names past the limit share one row."""
+def count_ignored(tx: Tx, counts: Mapping[tuple[int, str, bytes], int], now_ms: int) -> None:
+    """Count ignored values, given by table, column and author (SSP/1 §13.6). Names past the limit share one row."""
     known: dict[int, set[str]] = {}
-    folded: Counter[tuple[int, str]] = Counter()
-    for (table_no, name), count in counts.items():
+    rows = []
+    for (table_no, name, site), count in counts.items():
         names = known.get(table_no)
         if names is None:
             found = tx.execute("SELECT column_name FROM meshnode_ignored WHERE table_no = ?", (table_no,))
@@ -73,12 +88,18 @@ def count_ignored(tx: Tx, counts: Mapping[tuple[int, str], int], now_ms: int) ->
         if name not in names and len(names) >= IGNORED_COLUMNS_PER_TABLE:
             name = OTHER_COLUMNS
         names.add(name)
-        folded[(table_no, name)] += count
+        rows.append((table_no, name, count, now_ms, now_ms, site))
     tx.executemany(
-        "INSERT INTO meshnode_ignored VALUES (?, ?, ?, ?, ?) "
-        "ON CONFLICT (table_no, column_name) DO UPDATE SET count = count + excluded.count, last_ms = excluded.last_ms",
-        [(table_no, name, count, now_ms, now_ms) for (table_no, name), count in folded.items()],
+        "INSERT INTO meshnode_ignored VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (table_no, column_name) "
+        "DO UPDATE SET count = count + excluded.count, last_ms = excluded.last_ms, site = excluded.site",
+        rows,
     )
+
+
+def ignored_columns(tx: Tx) -> list[IgnoredColumn]:
+    """Return the ignored columns of all tables."""
+    found = tx.execute("SELECT table_no, column_name, count, last_ms, site FROM meshnode_ignored ORDER BY 1, 2")
+    return [IgnoredColumn(*row) for row in found]
 
 
 def ignored_since(tx: Tx, table_no: int, first_ms: int, last_ms: int) -> list[str]:

@@ -459,6 +459,8 @@ _FORMAT_8 = """
 ALTER TABLE meshnode_tables ADD COLUMN renames BLOB;
 -- Set by `table remove`: the class that the table gets back when it is added again.
 ALTER TABLE meshnode_tables ADD COLUMN removed_class TEXT CHECK (removed_class IN ('shared', 'raw', 'private'));
+-- The author of the latest ignored value; null in older rows.
+ALTER TABLE meshnode_ignored ADD COLUMN site BLOB;
 
 CREATE TABLE meshnode_files (         -- adopted files (adopted_files.py)
     no INTEGER PRIMARY KEY,

@@ -1,6 +1,7 @@
 """Wait until all members, and the adopted files of this device, are up to date.
 
 On timeout, list the members that are behind. If the node is not running yet, wait for it to start.
+Differences between the devices' tables are listed too, but do not change the exit code.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ import math
 import sys
 
 from meshnode.api.views.common import WaitResult
-from meshnode.cli import connect
-from meshnode.cli.output import print_one, printable
+from meshnode.cli import connect, mismatch_report
+from meshnode.cli.output import print_note, print_one, print_warnings, printable
 from meshnode.errors import UsageError
 
 BEHIND = 2  # exit code
@@ -36,6 +37,10 @@ def run(options: argparse.Namespace) -> int:
     result = connect.run(_wait(options))
     if options.output in ("json", "jsonl"):
         print_one(result, options.output)
+    else:
+        for line in mismatch_report.lines(result.mismatches, result.mismatches_more):
+            print_note(line)
+        print_warnings(result.versions)
     if result.complete:
         return 0
     print(f"meshnode: {_behind_text(result)}", file=sys.stderr)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, AdoptedFileView, Status
-from meshnode.cli import connect, lag_report
+from meshnode.cli import connect, lag_report, mismatch_report
 from meshnode.cli.output import cell, print_one, print_table, printable
 from meshnode.model.formatting import pluralize
 
@@ -48,6 +48,8 @@ def _print_table_problems(status: Status) -> None:
         added = f"is added with `meshnode table add {cell(table)} …` or `meshnode adopt FILE`"
         until = "is fixed" if table in status.unusable else added
         print(f"events held until table {cell(table)} {until}: {waiting}")
+    for line in mismatch_report.lines(status.mismatches, status.mismatches_more):
+        print(line)
 
 
 def _print_file(file: AdoptedFileView) -> None:
@@ -55,6 +57,8 @@ def _print_file(file: AdoptedFileView) -> None:
     print(", ".join([f"adopted {printable(file.database)}: {pluralize(len(file.tables), 'table')}", *counts]))
     for table, why in file.local.items():
         print(f"  table {cell(table)} stays local: {printable(why)}")
+    for line in file.versions:
+        print(f"  {printable(line)}")
     if file.problem:
         print(f"  not current: {printable(file.problem)}")
 

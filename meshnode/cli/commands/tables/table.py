@@ -1,4 +1,4 @@
-"""Add a table to the mesh, change its class, or list tables.
+"""Add, show, alter, classify, remove or list replicated tables.
 
 `shared` tables replicate to every member whose scope includes them. `raw` tables replicate only while
 `replicate_raw_ingress` is on at both ends, and no further back than `replay_budget_days`. `private` tables are neither
@@ -9,17 +9,36 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import TableView, parse_class, parse_table
-from meshnode.cli import connect
+from meshnode.api.views.common import TableDetails, TableView, parse_class, parse_table
+from meshnode.cli import connect, mismatch_report
 from meshnode.cli.global_options import add_global_options
-from meshnode.cli.output import print_many, print_one
+from meshnode.cli.output import print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.errors import UsageError
+from meshnode.model.formatting import pluralize
+
+_COLUMNS = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    actions = parser.add_subparsers(dest="action", metavar="add|list|class", required=True)
-    add = actions.add_parser("add", description="Add a table, creating it if needed. Without --key, it must exist.")
-    add.add_argument("table", metavar="NAME", help="the table: NAME, or SCHEMA.NAME")
+    actions = parser.add_subparsers(dest="action", metavar="add|list|show|alter|class|remove", required=True)
+
+    def on_table(name: str, description: str) -> argparse.ArgumentParser:
+        action = actions.add_parser(name, description=description)
+        action.add_argument("table", metavar="NAME", help="the table: NAME, or SCHEMA.NAME")
+        return action
+
+    _configure_add(on_table("add", "Add a table, creating it if needed. Without --key, it must exist."))
+    actions.add_parser("list", description="List the tables registered with the mesh.")
+    on_table("show", "Show a table's definition, and how other devices' definitions differ.")
+    _configure_alter(on_table("alter", "Add or rename columns. A renamed column keeps its values on every device."))
+    classing = on_table("class", "Change a table's class. The change applies immediately.")
+    classing.add_argument("table_class", metavar="CLASS", help="shared, raw or private")
+    on_table("remove", "Stop syncing a table on this device. Its rows are kept, and `table add` brings it back.")
+    for each in actions.choices.values():
+        add_global_options(each)
+
+
+def _configure_add(add: argparse.ArgumentParser) -> None:
     add.add_argument(
         "--key",
         action="append",
@@ -45,44 +64,121 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="CLASS",
         help="shared (the default), raw or private",
     )
-    classing = actions.add_parser("class", description="Change a table's class. The change applies immediately.")
-    classing.add_argument("table", metavar="NAME", help="the table: NAME, or SCHEMA.NAME")
-    classing.add_argument("table_class", metavar="CLASS", help="shared, raw or private")
-    listing = actions.add_parser("list", description="List the tables registered with the mesh.")
-    for each in (add, classing, listing):
-        add_global_options(each)
+
+
+def _configure_alter(alter: argparse.ArgumentParser) -> None:
+    alter.add_argument(
+        "--add-column",
+        action="append",
+        default=[],
+        metavar="COLUMN:TYPE",
+        help="a new column and its type (repeatable)",
+    )
+    alter.add_argument(
+        "--rename-column", action="append", default=[], metavar="OLD=NEW", help="rename a non-key column (repeatable)"
+    )
 
 
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand."""
-    if options.action == "list":
-        tables = connect.read(options, lambda node: node.tables())
-        print_many([_shown(table) for table in tables], options.output, _COLUMNS)
-        return 0
-    parse_table(options.table)
-    if options.table_class is not None:
+    if options.action != "list":
+        parse_table(options.table)
+    if getattr(options, "table_class", None) is not None:
         parse_class(options.table_class)
-    if options.action == "class":
-        policy = connect.write(options, "table class", lambda node: node.classify(options.table, options.table_class))
-        print_one(policy, options.output)
-        return 0
-    print_one(_shown(connect.run(_add(options))), options.output)
+    actions = {"add": _add, "list": _list, "show": _show, "alter": _alter, "class": _classify, "remove": _remove}
+    actions[options.action](options)
     return 0
 
 
-_COLUMNS = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
+def _list(options: argparse.Namespace) -> None:
+    tables = connect.read(options, lambda node: node.tables())
+    print_many([_shown(table) for table in tables], options.output, _COLUMNS)
 
 
-async def _add(options: argparse.Namespace) -> TableView:
+def _classify(options: argparse.Namespace) -> None:
+    policy = connect.write(options, "table class", lambda node: node.classify(options.table, options.table_class))
+    print_one(policy, options.output)
+
+
+def _add(options: argparse.Namespace) -> None:
     key, columns = _typed(options.key), _typed(options.column)
     if columns and not key:
         raise UsageError("--column requires --key COLUMN:TYPE; omit both to add an existing table")
     for name in key.keys() & columns.keys():
         raise UsageError(f"the column {name!r} is given as --key and as --column")
-    async with connect.open_for_writing(options, "table add") as operations:
-        return await operations.add_table(
+    table = connect.write(
+        options,
+        "table add",
+        lambda node: node.add_table(
             options.table, key, columns, own_numbers=options.own_numbers, table_class=options.table_class
-        )
+        ),
+    )
+    print_one(_shown(table), options.output)
+    print_warnings(table.warnings)
+
+
+def _alter(options: argparse.Namespace) -> None:
+    added, renamed = _typed(options.add_column), _renames(options.rename_column)
+    if not added and not renamed:
+        raise UsageError("nothing to change: use --add-column COLUMN:TYPE or --rename-column OLD=NEW")
+    table = connect.write(
+        options, "table alter", lambda node: node.alter_table(options.table, add_columns=added, rename_columns=renamed)
+    )
+    print_one(_shown(table), options.output)
+    print_warnings(table.warnings)
+
+
+def _remove(options: argparse.Namespace) -> None:
+    removed = connect.write(options, "table remove", lambda node: node.remove_table(options.table))
+    text = f"Table {removed.table!r} no longer syncs on this device. Its rows are kept; `table add` brings it back."
+    print_result(removed, options.output, printable(text))
+    print_warnings(removed.warnings)
+
+
+def _show(options: argparse.Namespace) -> None:
+    details = connect.read(options, lambda node: node.show_table(options.table))
+    if options.output in ("json", "jsonl"):
+        print_one(details, options.output)
+        return
+    _print_definition(details)
+    for line in mismatch_report.lines(details.mismatches):
+        print(line)
+    print_warnings(details.definition.warnings if details.definition else ())
+
+
+def _print_definition(details: TableDetails) -> None:
+    table, name = details.definition, printable(details.table)
+    if table is None:
+        print(f"{name}: {'removed from' if details.removed else 'not on'} this device")
+        return
+    if table.unusable:
+        print(f"{name}: {table.table_class}, cannot sync: {printable(table.unusable)}")
+        return
+    print(f"{name}: {table.table_class}, {'at least ' if table.rows_more else ''}{pluralize(table.rows, 'row')}")
+    print_table(
+        [
+            {
+                "column": column.name,
+                "type": column.type,
+                "key": "yes" if column in table.key else "",
+                "former names": ", ".join(column.former_names),
+            }
+            for column in (*table.key, *table.columns)
+        ]
+    )
+
+
+def _renames(texts: list[str]) -> dict[str, str]:
+    """Parse `OLD=NEW` arguments."""
+    renames: dict[str, str] = {}
+    for text in texts:
+        old, _, new = text.partition("=")
+        if not old or not new:
+            raise UsageError(f"invalid rename {text!r}: use OLD=NEW, such as title=heading")
+        if old in renames:
+            raise UsageError(f"the column {old!r} is given twice")
+        renames[old] = new
+    return renames
 
 
 def _typed(texts: list[str]) -> dict[str, str]:

@@ -75,13 +75,7 @@ def attention_of(status: Status) -> Iterator[Attention]:
         yield Attention("warn", f"{shown(who.name or who.short, 40)} is asking to join.")
     for warning in status.warnings:
         yield Attention("warn", warning)
-    for file in status.files:
-        if file.problem:
-            yield Attention("warn", f"{shown(PurePath(file.database).name)} is not current: {file.problem}")
-    for table, why in status.unusable.items():
-        yield Attention("warn", f"Table {shown(table)} cannot sync: {why}")
-    for table, waiting in status.waiting.items():
-        yield Attention("warn", f"{count(waiting, 'event')} held for missing table {shown(table)}.")
+    yield from _table_problems(status)
     if not status.online:
         yield Attention("warn", "This node was set offline.")
     if status.discovery not in ("on", "off"):
@@ -90,6 +84,21 @@ def attention_of(status: Status) -> Iterator[Attention]:
         yield Attention("info", _lagging_text(group))
     if status.restart_required:
         yield Attention("info", f"Restart to apply: {', '.join(status.restart_required)}.")
+
+
+def _table_problems(status: Status) -> Iterator[Attention]:
+    for file in status.files:
+        name = shown(PurePath(file.database).name)
+        if file.problem:
+            yield Attention("warn", f"{name} is not current: {file.problem}")
+        for line in file.versions:
+            yield Attention("warn", f"{name}: {line}.")
+    for table, why in status.unusable.items():
+        yield Attention("warn", f"Table {shown(table)} cannot sync: {why}")
+    for table, waiting in status.waiting.items():
+        yield Attention("warn", f"{count(waiting, 'event')} held for missing table {shown(table)}.")
+    for mismatch in status.mismatches:
+        yield Attention("warn", f"Mismatch in {mismatch.message}.")
 
 
 def _lagging_text(group: LaggingView) -> str:

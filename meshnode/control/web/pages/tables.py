@@ -30,6 +30,8 @@ async def _tables(web: Web, _query: Query) -> Context:
         ],
         "tables_more": max(len(tables) - LINES, 0),
         "files": status.files,
+        "mismatches": status.mismatches,
+        "mismatches_more": status.mismatches_more,
         "retired": status.retired,
         "waiting": sorted(status.waiting.items())[:LINES],
     }

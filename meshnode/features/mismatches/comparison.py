@@ -1,0 +1,211 @@
+"""Compare this device's definition of a table with one other member's, and word the differences."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from difflib import SequenceMatcher
+from itertools import combinations, islice
+from string import digits
+from typing import Final
+
+from meshnode.api.views.common import table_text
+from meshnode.api.views.schema import MismatchView
+from meshnode.features.definitions.compatibility import affinity
+from meshnode.model.formatting import quoted
+from meshnode.model.schema_records import ColumnDefinition, TableDefinition
+from meshnode.model.tokens import is_internal
+from meshnode.store.tables.affinity import Affinity
+
+HERE: Final = "this device"
+UPGRADE: Final = "upgrade the application on the device that is behind"
+_TYPO_CANDIDATES: Final = 8  # more unmatched columns than this are not searched for similar names
+_TYPO_PAIRS: Final = 256  # pairs of columns compared per table and member
+_TYPO_SIMILARITY: Final = 0.8
+
+
+@dataclass(frozen=True, slots=True)
+class Reporter:
+    """Builds the mismatches of one table with one member."""
+
+    table: str
+    site: str
+    device: str
+    adopted: bool = False  # an application's migrations decide what the table looks like
+
+    def mismatch(
+        self, kind: str, message: str, advice: str, *, column: str = "", here: str = "", there: str = ""
+    ) -> MismatchView:
+        """Build one mismatch."""
+        return MismatchView(
+            kind=kind,
+            table=self.table,
+            column=column,
+            site=self.site,
+            name=self.device if self.site else "",
+            here=here,
+            there=there,
+            message=f"table {quoted(self.table)}: {message}",
+            advice=UPGRADE if self.adopted else advice,
+        )
+
+    def command(self, action: str, *arguments: str) -> str:
+        """Format a `meshnode table` command. Names come from peers, so they are quoted for the shell."""
+        return f"`meshnode table {action} {shlex.join([self.table, *arguments])}`"
+
+
+def name_of(definition: TableDefinition) -> str:
+    """Return the name by which the commands know a defined table."""
+    return table_text(definition.schema, definition.table)
+
+
+def describe(definition: TableDefinition) -> str:
+    """Format a table's key and columns."""
+    columns = ", ".join(map(_column_text, _visible(definition.columns)))
+    return f"key ({_key_text(definition)})" + (f", columns ({columns})" if columns else "")
+
+
+def compare(report: Reporter, ours: TableDefinition, theirs: TableDefinition) -> Iterator[MismatchView]:
+    """Yield the differences between two definitions of a table."""
+    if ours.table != theirs.table or _key(ours) != _key(theirs):
+        here, there = _key_text(ours), _key_text(theirs)
+        message = f"the key is ({here}) on {HERE} and ({there}) on {report.device}, so rows do not sync"
+        advice = "recreate the table with the same key on one of the devices"
+        yield report.mismatch("key", message, advice, here=here, there=there)
+    if ours.file and theirs.file and ours.file.name != theirs.file.name:
+        here, there = ours.file.name, theirs.file.name
+        message = f"it is named {quoted(here)} on {HERE} and {quoted(there)} on {report.device}"
+        yield report.mismatch("name", message, UPGRADE, here=here, there=there)
+    if ours.columns != theirs.columns:
+        yield from _compare_columns(report, ours, theirs)
+    if ours.columns != theirs.columns and not report.adopted:
+        yield from _merged_typos(report, ours, theirs)
+
+
+def _merged_typos(report: Reporter, ours: TableDefinition, theirs: TableDefinition) -> Iterator[MismatchView]:
+    """Report two similar names that the devices chose independently, after each has added the other's column.
+
+    Columns are appended, so each device has its own spelling first.
+    """
+    places = {column.name: place for place, column in enumerate(theirs.columns)}
+    shared = [column.name for column in ours.columns if column.name in places]
+    swapped = ((here, there) for here, there in combinations(shared, 2) if places[here] > places[there])
+    for here, there in islice(swapped, _TYPO_PAIRS):
+        if _looks_like_typo(here, there):
+            message = f"{HERE} defined column {quoted(here)} and {report.device} defined {quoted(there)}; both exist"
+            advice = (
+                "if one is a typo, drop the correct column in SQL on one device and rename the misspelled column to "
+                "it with `meshnode table alter`, which merges their values"
+            )
+            yield report.mismatch("name", message, advice, column=here, here=here, there=there)
+
+
+def _looks_like_typo(one: str, other: str) -> bool:
+    numbered = one.rstrip(digits) == other.rstrip(digits)
+    return not numbered and SequenceMatcher(None, one, other).ratio() >= _TYPO_SIMILARITY
+
+
+def _compare_columns(report: Reporter, ours: TableDefinition, theirs: TableDefinition) -> Iterator[MismatchView]:
+    local = {column.name: column for column in _visible(ours.columns)}
+    remote = {column.name: column for column in _visible(theirs.columns)}
+    for name, column in local.items():
+        if name in remote and _affinity(column) is not _affinity(remote[name]):
+            yield _other_type(report, column, remote[name])
+    only_here = [column for name, column in local.items() if name not in remote]
+    only_there = [column for name, column in remote.items() if name not in local]
+    # A table that only stores an adopted table's rows has the columns of every version of the application.
+    if theirs.file and not ours.file:
+        only_here = []
+    if ours.file and not theirs.file:
+        only_there = []
+    for column in only_here:
+        other = _counterpart(column, only_there)
+        if other is None:
+            yield _one_sided(report, column, remote.values(), is_here=True)
+        else:
+            only_there.remove(other)
+            yield _other_name(report, column, other)
+    for column in only_there:
+        yield _one_sided(report, column, local.values(), is_here=False)
+
+
+def _counterpart(column: ColumnDefinition, candidates: Sequence[ColumnDefinition]) -> ColumnDefinition | None:
+    """Return the candidate that is the same column under another name, or whose name looks like a typo of it."""
+    for other in candidates:
+        if _is_renamed(column, other) or other.name.lower() == column.name.lower():
+            return other
+    if len(candidates) > _TYPO_CANDIDATES:
+        return None
+    return next((other for other in candidates if _looks_like_typo(column.name, other.name)), None)
+
+
+def _is_renamed(one: ColumnDefinition, other: ColumnDefinition) -> bool:
+    return not {one.name, *one.former_names}.isdisjoint((other.name, *other.former_names))
+
+
+def _other_name(report: Reporter, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
+    if _is_renamed(ours, theirs):
+        message = f"column {quoted(ours.name)} is named {quoted(theirs.name)} on {report.device}"
+    else:
+        message = (
+            f"{HERE} has column {quoted(ours.name)} and {report.device} has {quoted(theirs.name)}, "
+            "so their values do not sync"
+        )
+    ours_is_later, theirs_is_later = theirs.name in ours.former_names, ours.name in theirs.former_names
+    if ours_is_later and theirs_is_later:
+        advice = "rename the column to a name that it has never had"
+    elif ours_is_later:
+        advice = f"run {report.command('alter', '--rename-column', f'{theirs.name}={ours.name}')} on {report.device}"
+    else:
+        advice = f"run {report.command('alter', '--rename-column', f'{ours.name}={theirs.name}')} on {HERE}"
+        advice += "" if theirs_is_later else f", or rename the column on {report.device}"
+    here, there = _column_text(ours), _column_text(theirs)
+    return report.mismatch("name", message, advice, column=ours.name, here=here, there=there)
+
+
+def _one_sided(
+    report: Reporter, column: ColumnDefinition, others: Iterable[ColumnDefinition], *, is_here: bool
+) -> MismatchView:
+    has, lacks = (HERE, report.device) if is_here else (report.device, HERE)
+    here, there = (_column_text(column), "") if is_here else ("", _column_text(column))
+    merged = next((other for other in others if _is_renamed(column, other)), None)
+    if merged is None:
+        message = f"{has} has column {quoted(column.name)} and {lacks} does not"
+        advice = f"run {report.command('alter', '--add-column', f'{column.name}:{column.type}')} on {lacks}"
+        return report.mismatch("column", message, advice, column=column.name, here=here, there=there)
+    message = f"{quoted(column.name)} and {quoted(merged.name)} are two columns on {has} and one column on {lacks}"
+    advice = f"on {has}, drop {quoted(column.name)} in SQL; its values then merge into {quoted(merged.name)}"
+    return report.mismatch("name", message, advice, column=column.name, here=here, there=there)
+
+
+def _other_type(report: Reporter, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
+    message = (
+        f"column {quoted(ours.name)} is {ours.type or 'untyped'} on {HERE} and {theirs.type or 'untyped'} on "
+        f"{report.device}, so they may store a value differently"
+    )
+    advice = "on one of the devices, drop the column in SQL and add it with the other type; it is refilled from the log"
+    here, there = _column_text(ours), _column_text(theirs)
+    return report.mismatch("type", message, advice, column=ours.name, here=here, there=there)
+
+
+def _visible(columns: Iterable[ColumnDefinition]) -> list[ColumnDefinition]:
+    return [column for column in columns if not is_internal(column.name)]
+
+
+def _affinity(column: ColumnDefinition) -> Affinity:
+    """Return how the column stores values. INTEGER and NUMERIC differ only in CAST expressions."""
+    return Affinity.INTEGER if affinity(column) is Affinity.NUMERIC else affinity(column)
+
+
+def _key(definition: TableDefinition) -> dict[str, Affinity]:
+    return {column.name: _affinity(column) for column in _visible(definition.key)}
+
+
+def _key_text(definition: TableDefinition) -> str:
+    numbered = ", numbered by SQLite" if any(is_internal(column.name) for column in definition.key) else ""
+    return ", ".join(map(_column_text, _visible(definition.key))) + numbered
+
+
+def _column_text(column: ColumnDefinition) -> str:
+    return f"{column.name} {column.type}".rstrip()

@@ -1,0 +1,134 @@
+"""List the mismatches between this device's tables and the definitions that active members published."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from meshnode.api.views.schema import MismatchView
+from meshnode.errors import CorruptStateError
+from meshnode.features.definitions.describe import definition_of
+from meshnode.features.mismatches.comparison import HERE, Reporter, compare, describe, name_of
+from meshnode.features.mismatches.unpublished import mismatches_from_events
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to
+from meshnode.model.formatting import quoted
+from meshnode.model.policy import TableClass
+from meshnode.model.schema_records import TableDefinition
+from meshnode.model.site import site_text
+from meshnode.store.delivery.schema_filter import replicates
+from meshnode.store.log import schema_records
+from meshnode.store.tables import pending_rows, queries
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.wire.frames import FEATURE_SCHEMA
+
+MISMATCHES_SHOWN: Final = 100  # in a status or the result of `wait`
+
+Tables: TypeAlias = Mapping[str, TableDefinition]
+"""One device's definitions, by the names that the commands use."""
+
+
+def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
+    """Return all mismatches, ordered by table and member."""
+    found: list[MismatchView] = []
+    try:
+        published = _published(mesh)
+        ours, unusable = _own_tables(mesh, published.get(mesh.own, {}))
+        in_files = {name for tables in (ours, *published.values()) for name, each in tables.items() if each.file}
+        for member in mesh.others():
+            if member.cutoff is None and (member.site in published or _negotiated(mesh, member.site)):
+                theirs = published.get(member.site, {})
+                # A device that only stores the rows of an adopted table publishes no definition of it.
+                comparable = {name: each for name, each in ours.items() if name in theirs or name not in in_files}
+                found += _with_member(mesh, member.site, comparable, theirs)
+        found += mismatches_from_events(mesh, published)
+    except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
+        return found
+    usable = (each for each in found if each.table not in unusable)  # those have their own report
+    return sorted(usable, key=lambda each: (each.table, each.name, each.site))
+
+
+def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
+    by_site: dict[bytes, dict[str, TableDefinition]] = {}
+    for site, definition in schema_records.definitions(mesh.tx):
+        tables, name = by_site.setdefault(site, {}), name_of(definition)
+        if name not in tables or not definition.removed:  # a plain and a token-keyed table share a name
+            tables[name] = definition
+    return by_site
+
+
+def _negotiated(mesh: MeshSnapshot, site: bytes) -> bool:
+    """Return whether the member would publish its tables if it had any."""
+    offered = mesh.heard.get(site, PeerState()).offered
+    return offered is not None and FEATURE_SCHEMA in offered.features
+
+
+def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]]:
+    """Return this device's definitions, including removed ones, and the names of the tables that cannot be used."""
+    tables = {name: each for name, each in published.items() if each.removed}
+    unusable, adopted = set(), pending_rows.adopted_tables(mesh.tx)
+    for entry, table in queries.registered_tables(mesh.tx):
+        in_file = published.get(entry.text)
+        if not isinstance(table, ReplicatedTable):
+            unusable.add(entry.text)
+        elif in_file is not None and in_file.file is not None and (in_file.removed or entry.no in adopted):
+            tables[entry.text] = in_file
+        else:
+            tables[entry.text] = replace(definition_of(mesh.tx, entry, table), raw=entry.table_class is TableClass.RAW)
+    return tables, unusable
+
+
+def _with_member(mesh: MeshSnapshot, site: bytes, all_ours: Tables, all_theirs: Tables) -> Iterator[MismatchView]:
+    in_scope = offered_to(mesh.tx, site, mesh.heard.get(site, PeerState())).scope.contains
+
+    def is_exchanged(each: TableDefinition) -> bool:
+        table = each.schema, each.table
+        is_wanted = in_scope(*table) and mesh.policy.scope.contains(*table)
+        return is_wanted and replicates(mesh.tx, mesh.policy, *table, raw=each.raw)
+
+    only_here = {name.lower(): name for name, each in all_ours.items() if name not in all_theirs and not each.removed}
+    respelled = {only_here[name.lower()]: name for name in all_theirs.keys() - all_ours if name.lower() in only_here}
+    for name in sorted((all_ours.keys() | all_theirs.keys()) - set(respelled.values())):
+        ours, theirs = all_ours.get(name), all_theirs.get(respelled.get(name, name))
+        sides = [each for each in (ours, theirs) if each is not None]
+        report = Reporter(name, site_text(site), mesh.name_of(site), adopted=any(each.file for each in sides))
+        if name in respelled and theirs is not None and not theirs.removed:
+            found = [_other_case(report, respelled[name])]
+        elif ours is None or theirs is None or ours.removed or theirs.removed:
+            found = list(_one_sided(report, ours, theirs))
+        else:
+            found = list(compare(report, ours, theirs))
+        if found and all(map(is_exchanged, sides)):
+            yield from found
+
+
+def _other_case(report: Reporter, theirs: str) -> MismatchView:
+    message = f"{report.device} has {quoted(theirs)}, which is another table because names are case-sensitive"
+    advice = "on one of the devices, remove the table, rename it in SQL and add it under the other name"
+    return report.mismatch("name", message, advice, here=report.table, there=theirs)
+
+
+def _one_sided(
+    report: Reporter, ours: TableDefinition | None, theirs: TableDefinition | None
+) -> Iterator[MismatchView]:
+    """Report a table that one device has and the other lacks or removed."""
+    is_here = ours is not None and not ours.removed
+    present, absent = (ours, theirs) if is_here else (theirs, ours)
+    if present is None or present.removed:
+        return
+    if absent is None and is_here and present.raw:
+        return  # a device that does not replicate raw tables publishes none
+    if absent is not None and absent.file is not None and present.file is None:
+        return  # the application dropped the table, and the other device only stores its rows
+    has, lacks = (HERE, report.device) if is_here else (report.device, HERE)
+    if absent is not None:
+        message = f"{lacks} has removed it, and {has} still has it"
+        advice = f"run {report.command('add')} on {lacks}, or {report.command('remove')} on {has}"
+    else:
+        message = f"{has} has it and {lacks} does not" + (", or keeps it private" if is_here else "")
+        advice = f"add the table on {lacks}, or leave it out of that device's `scope`"
+    if absent is None or absent.file is None:  # no migration of the application would bring the table
+        report = Reporter(report.table, report.site, report.device)
+    here, there = (describe(present), "") if is_here else ("", describe(present))
+    yield report.mismatch("table", message, advice, here=here, there=there)

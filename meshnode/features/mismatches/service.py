@@ -1,0 +1,34 @@
+"""The operation that shows a table together with its mismatches."""
+
+from __future__ import annotations
+
+from meshnode.api.views.common import TableDetails, parse_table
+from meshnode.errors import NotFoundError
+from meshnode.features.mismatches.report import find_mismatches
+from meshnode.features.replication.mesh import Mesh
+from meshnode.features.replication.peer_status import MeshSnapshot
+from meshnode.runtime import row_queries
+from meshnode.store.sqlite.id_maps import TableNumbers
+from meshnode.store.tables import removed_tables
+
+
+class TableDetailService:
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+
+    async def show_table(self, table: str) -> TableDetails:
+        schema, name = parse_table(table)
+        return await self._mesh.read(lambda mesh: _details(mesh, schema, name))
+
+
+def _details(mesh: MeshSnapshot, schema: str, name: str) -> TableDetails:
+    entry = TableNumbers().named(mesh.tx, schema, name)
+    details = TableDetails(
+        table=entry.text,
+        definition=row_queries.table_view(mesh.tx, entry) if entry.registered else None,
+        removed=removed_tables.former_class(mesh.tx, entry.no) is not None,
+        mismatches=[each for each in find_mismatches(mesh) if each.table == entry.text],
+    )
+    if not (details.definition or details.removed or details.mismatches):
+        raise NotFoundError(f"table {entry.text!r} is not registered: `meshnode table list` shows the tables")
+    return details
