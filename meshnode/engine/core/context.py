@@ -72,6 +72,7 @@ class Context:
         self.outcomes = Outcomes()
         self.on_definitions: Callable[[Context, Tx], None] = lambda _context, _tx: None  # see `features.definitions`
         self.commits = 0
+        self.schema_records_added = 0  # from peers; adopted files watch it
         self.last_change = 0  # the last committed sequence number of the change feed
         self._members = MembershipState(load_membership)
         self._caches: dict[type[Cache], Cache] = {}

@@ -43,6 +43,7 @@ def add_schema_records_untrusted(
                 context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
             added, dropped = added + stored, dropped + (not stored)
     if added:
+        context.schema_records_added += added
         context.on_definitions(context, tx)
     return added, dropped
 
