@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
@@ -110,7 +111,7 @@ async def test_a_rebuild_drops_only_the_damaged_definition(a: Node) -> None:
     async with Node(home, config=loopback()) as node:
         await node.import_rows(TABLE, [note(2)])
         assert (await node.check()).differences
-    done(home, "check", "--repair")
+    await asyncio.to_thread(done, home, "check", "--repair")
     assert sql(home, "SELECT record FROM meshnode_schema_records") == intact
     async with Node(home, config=loopback()) as node:
         assert not (await node.check()).differences
