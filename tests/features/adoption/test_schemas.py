@@ -65,6 +65,7 @@ def test_migration_ledgers_and_excluded_tables_stay_local(tmp_path):
     a, b = adopted(tmp_path, schema + "CREATE VIRTUAL TABLE f USING fts5(v)", local=["cache"])
     assert (a.adopt().tables, set(a.adopt().state.local)) == (["t"], {"cache", "alembic_version"})
     a.do("INSERT INTO cache VALUES ('x'); INSERT INTO alembic_version VALUES ('x'); INSERT INTO t VALUES ('x')")
+    b.do("INSERT INTO alembic_version VALUES ('x')")
     assert (agreed([a, b], "SELECT * FROM t"), len(a.signed())) == ([("x",)], 1)
 
 
