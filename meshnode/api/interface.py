@@ -328,7 +328,7 @@ class Operations:
         names of two files apart. `existing` is "copy" or "merge", and says what the file's rows are if their ids
         overlap with the mesh's. `references` maps `table.column` to its parent table where the schema does not.
         `id_block` is the number of ids that a device takes at a time. `own_numbers` and `table_class` are as for
-        `add_table`. `missing` is "delete" or "restore", and says what becomes of the rows that a table rebuild left out.
+        `add_table`. `missing` is "delete" or "restore", and says what becomes of rows that a table rebuild left out.
         With `check_versions=False`, changes do not wait for migrations. Call it again to add tables or change these
         answers.
 

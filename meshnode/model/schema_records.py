@@ -78,6 +78,8 @@ class VersionChange(msgspec.Struct, frozen=True):
     version: FileVersion | None  # None if the user has turned version checks off
     after: Hlc  # the signer's clock before the first such event
     migrated: bool  # the file was migrated from its previous version, rather than adopted or replaced
+    until_ms: int = 0  # the events up to this time were captured together with the migration
+    exact: bool = False  # those events have only the migration's writes, and nothing that a user typed
     issued: Hlc = ZERO
 
 

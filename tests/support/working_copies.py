@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing, contextmanager
+from itertools import permutations
 
+from meshnode.engine.members.membership import add_records
 from meshnode.features.adoption import file_conflicts, lifecycle, resolution
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.model.tokens import plain_name, without_internal
-from meshnode.store.log import event_log
+from meshnode.store.log import event_log, schema_records
 from meshnode.store.tables import adopted_files
 from support.engines import Bench
 from support.mesh_context import TestTime
@@ -46,6 +48,9 @@ class Device:
         return self.is_caught_up
 
     def progress(self, phase, done, total):
+        pass
+
+    def pause(self, seconds):
         pass
 
     def _burn(self):
@@ -132,8 +137,14 @@ class Device:
             for _, event in self.own_log()[skip:]
         ]
 
+    def receive_records(self, author):
+        """Deliver another device's definitions and versions, and return the number of new ones."""
+        records, context = author.bench.read(schema_records.raw_records), self.bench.engine.context
+        return context.transact(lambda tx: add_records(context, tx, records, peer=author.bench.key.site)).added
+
     def receive(self, author, limit=None):
         """Deliver an author's next events to the store, and return their number."""
+        self.receive_records(author)
         events = author.own_log(self.received.get(author.number, 0))[:limit]
         if events:
             self.bench.deliver([event for _, event in events], peer=author.number)
@@ -169,7 +180,7 @@ def sync(*members, strict=True):
     for _ in range(20):
         for device in members:
             device.settle(strict=strict)
-        if not sum(one.receive(other) for one in members for other in members if one is not other):
+        if not sum(one.receive_records(other) + one.receive(other) for one, other in permutations(members, 2)):
             return
     raise AssertionError("the devices keep producing events")
 
@@ -180,3 +191,9 @@ def agreed(members, sql):
     first, *others = (device.query(sql) for device in members)
     assert others == [first] * len(others)
     return first
+
+
+def open_conflicts(*members):
+    """Return the open conflicts of the devices' files and engines."""
+    engine = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open'"
+    return [each for device in members for each in (*device.conflicts(), *device.bench.sql(engine))]

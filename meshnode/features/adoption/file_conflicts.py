@@ -104,6 +104,11 @@ def any_active(tx: Tx) -> bool:
     return tx.execute("SELECT 1 FROM meshnode_file_conflicts WHERE active LIMIT 1").fetchone() is not None
 
 
+def active_rows(tx: Tx) -> list[RowId]:
+    """Return the rows that a file hides, or shows in another version than the store's."""
+    return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active"))
+
+
 def awaiting_repair(tx: Tx) -> list[RowId]:
     """Return the rows that this device will repair as soon as it can."""
     return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active = 2"))

@@ -74,6 +74,9 @@ class LoopHost:
             (phase, self.done + done, self.total) if total is None else (phase, done, total)
         )
 
+    def pause(self, seconds: float) -> None:
+        self._call(lambda: asyncio.sleep(seconds))
+
     def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         if self._cancelled or self._loop.is_closed():
             raise ClosedError(CLOSED_MESSAGE)
@@ -155,9 +158,9 @@ class Follower:
                 timer.cancel()
         return True
 
-    def _store_version(self) -> tuple[int, int, int]:
+    def _store_version(self) -> tuple[int, ...]:
         context = self._runtime.storage.engine.context
-        return context.next_position, context.last_change, context.generation
+        return context.next_position, context.last_change, context.generation, context.schema_records_added
 
     async def _relay_store_changes(self, wake: asyncio.Event) -> None:
         while True:

@@ -14,24 +14,26 @@ from msgspec.structs import replace
 from meshnode.api.views.common import parse_table
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption.file import app_file, schema, setup
+from meshnode.features.adoption.file import app_file, ledgers, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
-from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.session import Host
 from meshnode.features.adoption.sync import bindings
+from meshnode.features.adoption.sync.workspace import mesh_schema
 from meshnode.home.config import Config
 from meshnode.home.database_file import create_private, is_encrypted
 from meshnode.home.directory import Home
 from meshnode.limits import ID_BLOCK
 from meshnode.model.formatting import pluralize
+from meshnode.model.policy import TableClass
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState, Missing
 from meshnode.store.tables.definition import quote
 
 _BUSY_S = BUSY_MS / 1000
@@ -48,6 +50,9 @@ class Request:
     existing: Existing | None = None
     references: Mapping[str, str] | None = None
     id_block: int | None = None
+    table_class: TableClass | None = None
+    missing: Missing | None = None
+    check_versions: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,23 +95,23 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     `is_store` says that the file is the node's own database.
     """
     active = known if known is not None and not known.state.released else None
-    options = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
+    before = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
         catalog, stamp, journal = app_file.read_catalog(db), app_file.read_stamp(db), setup.journal_mode(db)
         setup.check_names_free(catalog)
         store_mesh = None if is_store else _old_store_mesh(db, path)
-        tables, local = _select(db, options, request, active.state.local if active else {})
+        tables, local = _select(db, before, request)
         _check_references(tables, request.references or {})
     names = [table.name for table in tables]
-    added = [name for name in names if name not in options.tables]
-    options = replace(
-        options,
-        tables=sorted({*options.tables, *names} - set(request.local)),
-        own_numbers=sorted({*options.own_numbers, *(added if request.own_numbers else ())}),
-        journal_mode=options.journal_mode if active else journal,
-    )
+    added = [name for name in names if name not in before.tables]
 
     def job(context: Context, tx: Tx) -> Proposal:
+        options = replace(
+            _with_tables(before, request, names, local), journal_mode=before.journal_mode if active else journal
+        )
+        renamed = mesh_schema(context, tx).renamed(options.schema)
+        for name in added:
+            options = bindings.with_new_table(options, name, renamed, own_numbers=request.own_numbers)
         is_foreign = store_mesh != context.mesh_id or Home(path.parent, Config()).founded
         if store_mesh is not None and is_foreign and known is None:
             raise StoreError(f"the database {path} belongs to another node: release it there first")
@@ -115,12 +120,13 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             _check_clashes(context, tx, active and active.no, options, tables, local if primary and not active else {})
         entries = {table.name: bindings.choose_entry(context, tx, options, table) for table in tables}
         state = active.state if active else FileState(pristine=not setup.has_traces(catalog))
-        if added:
+        if added or not tables:
             state.existing, state.modified_ms = Existing.ASK, app_file.modified_ms(path)
             state.awaits_peer |= _may_be_behind(context, tx, [entries[name] for name in added])
         if active is None:
             _note_origin(state, known, was_adopted=context.mesh_id in (store_mesh, stamp and stamp.mesh_id))
         state.existing, state.local = request.existing or state.existing, local
+        state.missing = request.missing or state.missing
         numbered = [table for table in tables if entries[table.name].name != plain_name(entries[table.name].name)]
         texts = sorted(entry.text for entry in entries.values())
         asked = [(entries[name].schema, entries[name].name) for name in request.tables or names]
@@ -159,6 +165,7 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
         for no, binding in bindings.read_bindings(tx, file.no).items():
             if binding.name not in file.options.created:
                 names.append(context.tables.numbered(tx, no).text)
+                announce.announce_removal(context, tx, no)
             bindings.unbind(context, tx, no, unregister=binding.name not in file.options.created)
         adopted_files.save(tx, file.path, file.options, FileState(released=True, released_ms=context.env.wall_ms()))
         return sorted(names)
@@ -192,29 +199,41 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
         schema=request.schema or before.schema,
         references={**before.references, **(request.references or {})},
         id_block=request.id_block or before.id_block,
+        check_versions=before.check_versions if request.check_versions is None else request.check_versions,
     )
 
 
-def _select(
-    db: sqlite3.Connection, options: FileOptions, request: Request, local_before: Mapping[str, str]
-) -> tuple[list[AppTable], dict[str, str]]:
+def _with_tables(options: FileOptions, request: Request, names: Sequence[str], local: Mapping[str, str]) -> FileOptions:
+    """Add the chosen tables. If none was named, the choices also hold for the tables that the application adds."""
+    excluded = {*options.excluded, *(name for name, reason in local.items() if reason == schema.NOT_CHOSEN)}
+    options = replace(options, tables=sorted({*options.tables, *names}), excluded=sorted(excluded - set(names)))
+    if request.tables:
+        return options
+    return replace(
+        options,
+        whole=True,
+        was_empty=options.was_empty or not (names or local),
+        own_numbers_in_all=options.own_numbers_in_all or request.own_numbers,
+        table_class=request.table_class or options.table_class,
+    )
+
+
+def _select(db: sqlite3.Connection, options: FileOptions, request: Request) -> tuple[list[AppTable], dict[str, str]]:
     """Return the tables to sync, and why each of the others stays local."""
     found = schema.application_tables(db)
     names = {name for name in found if isinstance(name, str)}
-    local = {repr(bytes(name)): "its name is not UTF-8" for name in found if not isinstance(name, str)}
+    local = {repr(bytes(name)): schema.BAD_NAME for name in found if not isinstance(name, str)}
     if unknown := set(request.local) - names:
         raise NotFoundError(f"the file has no table {min(unknown)!r}")
     for name in names - {*request.tables, *options.tables}:
-        if request.tables or name in request.local or local_before.get(name) == schema.NOT_CHOSEN:
-            local[name] = schema.NOT_CHOSEN
-        elif fold(name) in schema.LEDGERS:
+        if ledgers.is_tool_table(name):
             local[name] = schema.LEDGER
+        elif (request.tables and not options.whole) or name in request.local or name in options.excluded:
+            local[name] = schema.NOT_CHOSEN
     tables, reasons = schema.describe(db, {*names, *request.tables} - local.keys(), options.references)
     local.update(reasons)
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in request.tables or not tables]:
         raise RegistrationError("nothing was adopted; " + "; ".join(refused))
-    if not tables:
-        raise NotFoundError("the file has no tables to adopt")
     return tables, dict(sorted(local.items()))
 
 
@@ -239,7 +258,7 @@ def _check_clashes(
     clashes = {table.name: bindings.clash(context, tx, file_no, options, table) for table in tables}
     for name in local:  # the primary file would show the node's table under that name
         entry = context.tables.entry(tx, "main", name)
-        if entry.registered and entry.no not in context.adopted:
+        if entry.registered and entry.no not in context.adopted and not bindings.is_copy(tx, entry):
             raise RegistrationError(
                 f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one"
             )
@@ -263,7 +282,10 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
     """Return whether other devices may have newer rows: this one joined the mesh, or has seen their events."""
     members = sorted(context.membership.members(), key=lambda member: (member.admitted_at, member.site))
     held = {no for (no,) in tx.execute("SELECT table_no FROM meshnode_held")}
-    return any(member.site != context.site for member in members[:1]) or any(entry.no in held for entry in entries)
+    is_shared = any(
+        each.no in held or (each.no not in context.adopted and bindings.is_copy(tx, each)) for each in entries
+    )
+    return is_shared or any(member.site != context.site for member in members[:1])
 
 
 def _note_origin(state: FileState, released: AdoptedFile | None, *, was_adopted: bool) -> None:

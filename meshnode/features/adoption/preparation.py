@@ -9,11 +9,12 @@ from msgspec.structs import replace
 
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move
-from meshnode.features.adoption.file import app_file, id_blocks, schema, setup, writer
+from meshnode.features.adoption.file import app_file, id_blocks, ledgers, schema, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.migrations import empty_file, table_set
 from meshnode.features.adoption.session import FileChangedError, Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
@@ -21,19 +22,23 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
 
-NOT_ADOPTED = "it is not adopted; `meshnode adopt` adds it"
-
 
 class Preparation:
     """Prepares one file. It takes the write lock only if something must be installed."""
 
     def __init__(self, session: Session) -> None:
         self.warnings: list[str] = []
-        self.problem = ""  # why a table cannot become current
+        self._needs_application = False  # the file is empty, and only the application can create its tables
+        self._problem = ""
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None
         self._raised = False  # the sequences were just raised, even if the application has since chosen other ids
         self._mismatched: set[int] = set()
+
+    @property
+    def problem(self) -> str:
+        """Why a table cannot become current."""
+        return empty_file.RUN_APPLICATION if self._needs_application else self._problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
         """Leave the file with its triggers and an expected position. Raises FileChangedError."""
@@ -42,31 +47,33 @@ class Preparation:
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
             present = {fold(name) for _, name in catalog if isinstance(name, str)}
-            missing = session.update(lambda workspace, _state: self._follow_store(workspace, present))
+            missing = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
             if session.state.planned is not None:
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
             expected = session.is_expected(db)
-            if expected and not missing and self._prepared == (catalog, session.options):
+            is_migrating = expected and self._is_migrating(db, catalog)
+            if expected and not (missing or is_migrating) and self._prepared == (catalog, session.options):
                 return
-            self._prepared = None
-            tables, local = schema.describe(db, session.options.tables, session.options.references)
-            others = {
-                str(name): NOT_ADOPTED for name in schema.application_tables(db) if name not in session.options.tables
-            }
-        if missing:
+            tables, local = ([], {}) if is_migrating or missing else self._describe(db, catalog)
+        if is_migrating:
+            app_file.wait_until_quiet(db, session.host.pause)
+            session.saw_migration = True
+        self._prepared, session.is_announced = None, False
+        if missing and not is_migrating:
             with app_file.transaction(db, write=True):
                 for sql in missing:
                     db.execute(sql)
+        if missing or is_migrating:
             raise FileChangedError
         if not expected:
             if not session.tables:  # the node has just started
                 matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
-                self._bind([table for table in tables if table.name in matched], [], {**others, **local})
+                self._bind([table for table in tables if table.name in matched], [], local)
             if not session.is_matching:
                 sign_captured()  # from the file that was here before
             session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp))
         unwatched = [table.name for table in tables if expected and not setup.is_watched(catalog, table)]
-        self._bind(tables, unwatched, {**others, **local})
+        self._bind(tables, unwatched, local)
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
         if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db, numbered):
             self._prepared, self._raised = (catalog, session.options), False
@@ -92,7 +99,26 @@ class Preparation:
         session.update(job)
         raise FileChangedError  # the mesh may have turned out to use another key form
 
-    def _follow_store(self, workspace: Workspace, present: set[str]) -> list[str]:
+    def _is_migrating(self, db: sqlite3.Connection, catalog: Catalog) -> bool:
+        """Return whether the application has changed the schema or the version since the last round."""
+        session = self._session
+        if self._prepared is None or self._prepared[1].check_versions != session.options.check_versions:
+            return False
+        return catalog != self._prepared[0] or session.read_version(db) != session.file_version
+
+    def _describe(self, db: sqlite3.Connection, catalog: Catalog) -> tuple[list[AppTable], dict[str, str]]:
+        """Read the file's version, and return its synced tables and why each of the others stays local."""
+        session = self._session
+        others = table_set.follow_tables(session, db, catalog)
+        session.ledgers = ledgers.find_queries(db, session.options)
+        session.file_version = session.read_version(db)
+        tables, unfit = schema.describe(db, session.options.tables, session.options.references)
+        unnamed = {
+            repr(bytes(name)): schema.BAD_NAME for name in schema.application_tables(db) if not isinstance(name, str)
+        }
+        return tables, {**others, **unnamed, **unfit}
+
+    def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
         """Follow the mesh's key forms and the node's tables. Return the definitions of tables that the file lacks."""
         for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):
             if not bindings.has_events(workspace.tx, table.no):
@@ -103,33 +129,27 @@ class Preparation:
                 sample = f"some devices adopted table {table.app.name!r} with `--own-numbers` and some without"
                 if bindings.has_later_key_form(workspace.tx, table):
                     way = "with" if table.token else "without"
-                    self.problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
+                    self._problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
                 workspace.notice("schema-drift", table, sample)
-        return self._include_added_tables(workspace, present)
+        table_set.follow_renames_elsewhere(workspace, state, self._session.read_file(workspace.tx))
+        return self._missing_tables(workspace, present)
 
-    def _include_added_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
-        """Make the primary file show the tables of `table add`. Return the definitions of those that it lacks."""
-        context, tx = workspace.context, workspace.tx
-        file = self._session.read_file(tx)
-        options = file.options
-        if not options.primary:
-            return []
-        taken = {
-            name for each in adopted_files.read_all(tx) if each.options.schema == "main" for name in each.options.tables
-        }
-        unbound = (each for each in context.tables.registered(tx) if each.no not in context.adopted)
-        if added := [
-            each.name for each in unbound if each.schema == "main" and each.name == each.text and each.name not in taken
-        ]:
-            options = replace(
-                options,
-                tables=[*options.tables, *added],
-                own_numbers=[*options.own_numbers, *added],
-                created=[*options.created, *(name for name in added if fold(name) not in present)],
-            )
+    def _missing_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
+        """Return the definitions of the tables that the file should show and lacks."""
+        tx, file = workspace.tx, self._session.read_file(workspace.tx)
+        options, copies = file.options, []
+        if options.primary:
+            options = table_set.include_added_tables(workspace, options, present)
+        if options.was_empty:
+            found = empty_file.missing_tables(workspace, options.schema, present)
+            copies, is_empty = found or [], set(options.tables) <= set(options.created)
+            self._needs_application = found is None and is_empty
+            options = replace(options, was_empty=found is not None or is_empty)
+        if options != file.options:
             adopted_files.save(tx, file.path, options, file.state)
         sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
-        return [found for name in options.created if fold(name) not in present for (found,) in tx.execute(sql, (name,))]
+        lacking = (name for name in options.created if fold(name) not in present)
+        return [*copies, *(found for name in lacking for (found,) in tx.execute(sql, (name,)))]
 
     def _start_over(self, workspace: Workspace, state: FileState, catalog: Catalog, stamp: Stamp | None) -> None:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
@@ -145,6 +165,7 @@ class Preparation:
             state.modified_ms = state.released_ms = 0
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
         state.position, state.note = session.next_position(workspace, known), None
+        state.version = None  # another version now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
 
     def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str]) -> None:
@@ -160,10 +181,7 @@ class Preparation:
                         f"table {name!r} of {session.path} no longer syncs: {reason}",
                         table=name,
                     )
-            state.local = {
-                name: state.local.get(name, reason) if reason is NOT_ADOPTED else reason
-                for name, reason in local.items()
-            }
+            state.local = local
             return bindings.bind(workspace.context, workspace.tx, session.read_file(workspace.tx), tables, unwatched)
 
         session.tables = session.update(job)

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import count, islice
 from typing import Any, Final
 
 from meshnode.features.adoption.file import app_file, id_blocks
 from meshnode.features.adoption.file.app_file import FileRow
+from meshnode.features.adoption.migrations.migration import Migration
+from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capture import Capture
-from meshnode.features.adoption.sync.matching import Matcher
+from meshnode.features.adoption.sync.matching import Matcher, QuestionError
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
-from meshnode.store.tables.adopted_files import Existing, FileState
+from meshnode.store.tables.adopted_files import Existing, FileState, Missing
 
 PAGE_ROWS: Final = 1024
 COUNTED_PER_MS: Final = 100  # limits how often a large table is counted, to a few percent of the time
 PAGE_BYTES: Final = 8 * MIB
+UNCONFIRMED_DELETES: Final = 100  # a rebuild may leave out this many rows, or half of the table, without a question
 
 
 class FileReader:
@@ -30,22 +33,47 @@ class FileReader:
     def __init__(self, session: Session, db: sqlite3.Connection) -> None:
         self._session = session
         self._db = db
+        self._seeds: Seeds | None = None  # set if the snapshot has a migration
 
     def capture(self) -> bool:
         """Capture the noted rows and run the scheduled scans. Return whether there were any. Raises QuestionError."""
         session, db = self._session, self._db
-        newest, after = app_file.last_note(db), (session.state.note or (0,))[0]
+        newest = app_file.last_note(db)
         scans = {table.no: scan for table in session.tables if (scan := session.bindings[table.no].scan)}
-        if newest == session.state.note and not scans and not session.state.recount:
+        if newest == session.state.note and not scans and not session.state.recount and session.is_announced:
             return False
+        migration = None if session.is_announced and not scans else Migration(session, db)
+        if migration is not None:
+            self._confirm_deletions(scans)
+            migration.study_new_columns()
+            self._seeds = Seeds() if migration.changes_version else None
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
-        matched = [no for no, scan in scans.items() if scan is Scan.MATCH]
-        if matched:
+        recount = self._read_tables(scans)
+
+        def finish(workspace: Workspace, state: FileState) -> None:
+            if migration is not None:
+                migration.finish(workspace, state)
+                state.missing = Missing.ASK
+            bindings.finish_scans(workspace.tx, session.file_no, scans)
+            state.note, state.recount = newest, recount
+            if Scan.MATCH in scans.values():
+                state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
+
+        session.update(finish)
+        session.is_announced, session.saw_migration = True, False
+        if scans:
+            session.host.progress("signing", 0, rows)
+        return True
+
+    def _read_tables(self, scans: Mapping[int, Scan]) -> list[int]:
+        """Capture every table, and return those whose rows must be counted later."""
+        session, db = self._session, self._db
+        if matched := [no for no, scan in scans.items() if scan is Scan.MATCH]:
             session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched))
+        after, recount = (session.state.note or (0,))[0], []
         noted = app_file.noted_tables(db, after)
-        recount = []
         for table in session.tables:
             if table.no in matched:
                 self._match(table)
@@ -54,28 +82,36 @@ class FileReader:
                 self._compare(table, app_file.noted_rows(db, table.app, after))
             if table.no in scans:
                 self._compare(table, app_file.all_rows(db, table.app))
-                self._put_back_missing(table)
+                if scans[table.no] is Scan.REBUILT and session.state.missing is not Missing.RESTORE:
+                    self._delete_missing(table)
+                else:
+                    self._put_back_missing(table)
             elif self._may_have_lost_rows(table, after, noted) and not self._capture_replaced(table):
                 recount.append(table.no)
+        return recount
 
-        def finish(workspace: Workspace, state: FileState) -> None:
-            bindings.finish_scans(workspace.tx, session.file_no, scans)
-            state.note, state.recount = newest, recount
-            if matched:
-                state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
-
-        session.update(finish)
-        if scans:
-            session.host.progress("signing", 0, rows)
-        return True
+    def _confirm_deletions(self, scans: Mapping[int, Scan]) -> None:
+        """Raise QuestionError if a rebuild left out so many rows that it may have failed."""
+        session = self._session
+        for table in session.tables:
+            if scans.get(table.no) is Scan.REBUILT and session.state.missing is Missing.ASK:
+                noted = {row.key for row in app_file.noted_rows(self._db, table.app, (session.state.note or (0,))[0])}
+                missing = sum(key not in noted for _, key in self._missing(table))
+                shown = session.run(lambda workspace: base_rows.count_shown(workspace.tx, table.no))  # noqa: B023
+                if missing > max(UNCONFIRMED_DELETES, shown // 2):
+                    raise QuestionError(
+                        f"table {table.app.name!r} was rebuilt without {missing} of its {shown} rows: run `meshnode "
+                        "adopt` again with `--missing delete` to delete them on every device, or with `--missing "
+                        "restore` to put them back"
+                    )
 
     def _compare(self, table: BoundTable, rows: Iterable[FileRow]) -> None:
-        added = self._session.bindings[table.no].added
-        displaced: list[FileRow] = []
-        for page in self._pages(rows):
-            displaced += self._session.run(lambda workspace, page=page: Capture(workspace, table, added).read(page))  # type: ignore[misc]
+        def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
+            return Capture(workspace, table, self._seeds).read(rows)
+
+        displaced = [row for page in self._pages(rows) for row in self._session.run(partial(read, rows=page))]
         if gone := [row for row in displaced if app_file.read_row(self._db, table.app, row.key) is None]:
-            self._session.run(lambda workspace: Capture(workspace, table).read(gone))
+            self._session.run(partial(read, rows=gone))
 
     def _may_have_lost_rows(self, table: BoundTable, after: int, noted: set[int]) -> bool:
         """Return whether REPLACE may have removed a row through a unique value that its successor no longer has."""
@@ -92,11 +128,14 @@ class FileReader:
         rows = app_file.count_rows(self._db, table.app)
         session.next_count_ms[table.no] = session.now_ms + (rows // COUNTED_PER_MS if rows > PAGE_ROWS else 0)
         if rows < session.run(lambda workspace: base_rows.count_shown(workspace.tx, table.no)):
-            self._compare(table, (FileRow(values, None) for _, values in self._missing(table)))
+            self._delete_missing(table)
         return True
 
+    def _delete_missing(self, table: BoundTable) -> None:
+        self._compare(table, (FileRow(key, None) for _, key in self._missing(table)))
+
     def _put_back_missing(self, table: BoundTable) -> None:
-        """A row that vanished while the table had no triggers may have been lost by accident."""
+        """Have the next checkout write the rows that left the file without a note."""
         missing = (key for key, _ in self._missing(table))
         while keys := list(islice(missing, PAGE_ROWS)):
             self._session.run(lambda workspace: Capture(workspace, table).forget(keys))

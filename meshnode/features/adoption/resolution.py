@@ -73,7 +73,8 @@ def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> lis
     cells = {name: value for name, value in cells.items() if name in table.app.columns}
     if not stored.whole:
         return repairs.restore_row(workspace, table, row[1], base.values if base else None, cells)
-    changed = {name: cells[name] for name in differing(cells, stored.values, cells)}
+    names = {*differing(cells, stored.values, cells), *(base.outdated if base else ())}
+    changed = {name: value for name, value in cells.items() if name in names}
     return [table.change(stored.values, part) for part in limits.payloads(changed, len(row[1])) if part]
 
 

@@ -26,13 +26,12 @@ from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.model.formatting import quoted
-from meshnode.model.policy import TableClass
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, Existing
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing
 from meshnode.util.paths import path_of
 from meshnode.util.tasks import cancel_and_wait
 
@@ -73,11 +72,15 @@ class AdoptionService:
         existing: str | None = None,
         references: Mapping[str, str] | None = None,
         id_block: int | None = None,
+        missing: str | None = None,
+        check_versions: bool | None = None,
         dry_run: bool = False,
     ) -> AdoptedView:
         self._runtime.check_open()
         if existing is not None and existing not in _ANSWERS:
             raise UsageError(f"`existing` must be copy or merge, not {quoted(existing)}")
+        if missing not in (None, Missing.DELETE, Missing.RESTORE):
+            raise UsageError(f"`missing` must be delete or restore, not {quoted(missing or '')}")
         if isinstance(tables, str) or isinstance(local, str):
             raise UsageError("`tables` and `local` must be lists of table names")
         request = Request(
@@ -88,8 +91,11 @@ class AdoptionService:
             existing=_ANSWERS.get(existing or ""),
             references=references,
             id_block=id_block,
+            table_class=None if table_class is None else parse_class(table_class),
+            missing=None if missing is None else Missing(missing),
+            check_versions=check_versions,
         )
-        path, wanted = path_of(file, "file").absolute(), None if table_class is None else parse_class(table_class)
+        path = path_of(file, "file").absolute()
         if self._runtime.storage.file.key is not None:
             raise UsageError(
                 "a node whose own database is encrypted cannot adopt tables, because other programs lack the key; "
@@ -98,7 +104,7 @@ class AdoptionService:
         await asyncio.to_thread(lifecycle.check_adoptable, path)
         async with self._changing:
             try:
-                return await self._adopt(path, request, wanted, dry_run=dry_run)
+                return await self._adopt(path, request, dry_run=dry_run)
             finally:
                 self._adopting.pop(path, None)
 
@@ -200,7 +206,7 @@ class AdoptionService:
 
     # --- Adopting
 
-    async def _adopt(self, path: Path, request: Request, wanted: TableClass | None, *, dry_run: bool) -> AdoptedView:
+    async def _adopt(self, path: Path, request: Request, *, dry_run: bool) -> AdoptedView:
         host = self._adopting[path] = self._host()
         known, in_store = await self._find(path), self._is_store(path)
         proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=in_store))
@@ -220,7 +226,7 @@ class AdoptionService:
             view = replace(view, backup=str(await host.run(lambda: lifecycle.back_up(host, path, folder, wall_ms()))))
         if in_store:
             await self._move_store_out()
-        follower = await self._record(path, request, wanted)
+        follower = await self._record(path, request)
         self._adopting[path], signed = follower.host, follower.copy.signed
         step = await follower.settle(math.inf)
         if step.is_error:
@@ -229,9 +235,10 @@ class AdoptionService:
             view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=follower.copy.warnings
         )
 
-    async def _record(self, path: Path, request: Request, wanted: TableClass | None) -> Follower:
+    async def _record(self, path: Path, request: Request) -> Follower:
         """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""
         known, linked, host = await self._find(path), self._runtime.peers.linked, self._host()
+        wanted = request.table_class
         if known is not None:
             await self._stop_following(known.no)
         try:

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import sqlite3
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError
-from meshnode.features.adoption.file import app_file, schema
+from meshnode.features.adoption.file import app_file, ledgers, schema
 from meshnode.features.adoption.file.id_blocks import IdBlocks, slot_of
+from meshnode.features.adoption.migrations.versions import Version, version_of
 from meshnode.features.adoption.sync import checkout
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
 from meshnode.features.adoption.sync.matching import QuestionError
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.model.hlc import Hlc
+from meshnode.model.schema_records import FileVersion
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position
@@ -23,6 +28,7 @@ from meshnode.store.tables.definition import quote
 T = TypeVar("T")
 
 _RANDOM_BYTES: Final = 8
+_SIGNED_KEPT: Final = 64
 
 
 class Host(Protocol):
@@ -36,6 +42,9 @@ class Host(Protocol):
 
     def progress(self, phase: str, done: int, total: int | None) -> None:
         """Report `done` more units of long work. A total starts a new count."""
+
+    def pause(self, seconds: float) -> None:
+        """Block the file's thread for a while."""
 
 
 class FileChangedError(Exception):
@@ -58,6 +67,14 @@ class Session:
         self.now_ms = 0
         self.has_deferred = False
         self.schema_version = -1
+        self.ledgers: list[str] = []  # the queries that read the file's version
+        self.file_version: FileVersion | None = None  # as prepared; `state.version` follows at the next capture
+        self.saw_migration = False  # the node was running when the version changed
+        self.signed: deque[tuple[Hlc, int]] = deque(maxlen=_SIGNED_KEPT)  # the clock before, and time of, changesets
+        self.is_announced = False  # the members know the file's version and tables
+        self.schema_generation = 0  # of the members' schema records
+        self._version: Version | None = None
+        self._policy_generation = -1
         self.next_count_ms: dict[int, int] = {}  # when each table may be counted again
 
     @property
@@ -72,7 +89,9 @@ class Session:
 
     def run(self, job: Callable[[Workspace], T]) -> T:
         """Run a job in one transaction of the store."""
-        return self.host.transact(lambda context, tx: job(Workspace(context, tx, self.file_no, self.tables)))
+        return self.host.transact(
+            lambda context, tx: job(Workspace(context, tx, self.file_no, self.tables, self.bindings, self._version))
+        )
 
     def update(self, job: Callable[[Workspace, FileState], T]) -> T:
         """Run a job that may change the file's state, and refresh the copies once it has committed."""
@@ -85,11 +104,16 @@ class Session:
                 adopted_files.save_state(tx, self.file_no, state)
             self.blocks = IdBlocks(slot_of(context.membership, context.site), file.options.id_block)
             self.mesh_id, self.now_ms = context.mesh_id, workspace.now_ms
+            self.is_announced &= self._policy_generation == context.policy_generation  # definitions name the class
+            self._policy_generation = context.policy_generation
+            self.schema_generation = schema_records.generation(tx)
             deferred = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1"
             self.has_deferred = tx.execute(deferred, (self.file_no, Queue.DEFERRED.value)).fetchone() is not None
             return result, file._replace(state=state), read_bindings(tx, self.file_no)
 
         result, file, self.bindings = self.run(run)
+        if file.state.version != self.state.version:
+            self._version = version_of(file.state.version)
         self.options, self.state = file.options, file.state
         return result
 
@@ -118,6 +142,12 @@ class Session:
         """Raise FileChangedError unless the transaction sees the file that was prepared."""
         if app_file.schema_version(db) != self.schema_version or not self.is_expected(db):
             raise FileChangedError
+        if self.read_version(db) != self.file_version:
+            raise FileChangedError
+
+    def read_version(self, db: sqlite3.Connection) -> FileVersion | None:
+        """Return the version of the snapshot, or None if versions are not checked."""
+        return ledgers.read_version(db, self.ledgers) if self.options.check_versions else None
 
     def next_position(self, workspace: Workspace, after: Position) -> Position:
         """Return a position that no copy of the file has."""

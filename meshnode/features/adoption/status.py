@@ -8,15 +8,16 @@ from typing import Final
 
 from meshnode.api.views.common import AdoptedFileView
 from meshnode.errors import BusyError, MeshError
-from meshnode.features.adoption.file import app_file, schema, setup
+from meshnode.features.adoption.file import app_file, ledgers, schema, setup
+from meshnode.features.adoption.migrations.report import version_differences
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
 UNSIGNED: Final = "some SQL writes are not signed yet: run the node"
 _LOCKED: Final = "is locked by another program"
-_OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?)"
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
@@ -83,7 +84,13 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
             return f"table {table.name!r} has lost its capture triggers: run the node"
         if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
-    return ""
+    known = {*file.options.tables, *file.state.local}
+    if file.options.whole and any(
+        isinstance(each, str) and each not in known for each in schema.application_tables(db)
+    ):
+        return "the file has a new table: run the node"
+    version = ledgers.read_version(db, ledgers.find_queries(db, file.options))
+    return "the file was migrated: run the node" if file.state.version not in (None, version) else ""
 
 
 def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
@@ -95,9 +102,10 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         schema=file.options.schema,
         tables=[name for name in file.options.tables if name not in file.state.local],
         local=file.state.local,
-        unsigned=count("SELECT 1 FROM meshnode_unsigned WHERE file_no = ?"),
-        pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {_OF_FILE}"),  # noqa: S608
+        unsigned=count("SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue <> 3"),  # 3 is Queue.WAITING
+        pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}"),  # noqa: S608
         problem=file.state.problem,
+        versions=version_differences(tx, file),
     )
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.errors import MeshError, StoreError
-from meshnode.features.adoption.file import app_file
+from meshnode.features.adoption.file import app_file, ledgers
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.sync.bindings import create_store_table, store_type
 from meshnode.home.database_file import DatabaseFile, create_private, is_encrypted
@@ -159,7 +159,7 @@ def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[tuple[object, ...]
 
 
 def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:
-    names = [table.text for table in tables]
+    names = [table.text for table in tables if not ledgers.is_tool_table(table.text)]
     journal = meta.read(tx, OLD_JOURNAL) or "wal"
     options = FileOptions(tables=names, own_numbers=names, journal_mode=journal, primary=True)
     scanning = source.execute("SELECT 1 FROM meshnode_adopted WHERE looked NOT NULL").fetchone() is not None

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.adoption.file import app_file, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
+from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
@@ -102,6 +103,8 @@ class WorkingCopy:
             overflowed = captured and any(
                 id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered
             )
+        if session.schema_generation != session.state.schema_generation:
+            self._unsigned |= session.update(follow_up.retry_waiting)
         if self._sign():
             return Step(more=True)
         plan = self._check_out(db, force=overflowed or self._notes_are_due())
@@ -115,8 +118,10 @@ class WorkingCopy:
     def _capture(self, db: sqlite3.Connection) -> bool:
         """Capture a snapshot. A question is not asked again, at the cost of a scan, until something has changed."""
         session = self.session
-        asked = (session.options, session.state.existing, session.state.position)
-        if self._question is not None and self._question[0] == asked and session.is_matching:
+        state = session.state
+        rows = None if session.is_matching else (session.schema_version, app_file.last_note(db))
+        asked = (session.options, state.existing, state.missing, state.position, rows)
+        if self._question is not None and self._question[0] == asked:
             raise QuestionError(self._question[1])
         try:
             captured = FileReader(session, db).capture()
@@ -130,7 +135,14 @@ class WorkingCopy:
         """Sign some captured rows, and return whether more remain."""
         if not (self._unsigned or self.session.has_deferred):
             return False
-        rows, events, self._unsigned = self.session.run(signing.sign)
+
+        def job(workspace: Workspace) -> tuple[int, int, bool]:
+            clock, (rows, events, more) = workspace.context.clock, signing.sign(workspace)
+            if events and not more:
+                self.session.signed.append((clock, workspace.context.env.wall_ms()))
+            return rows, events, more
+
+        rows, events, self._unsigned = self.session.run(job)
         self.signed += events
         self.session.host.progress("signing", rows, None)
         return self._unsigned
@@ -169,7 +181,9 @@ class WorkingCopy:
         session = self.session
 
         def job(workspace: Workspace, state: FileState) -> tuple[Plan, dict[int, int]]:
+            follow_up.restore_edits(workspace, state)
             plan = checkout.plan(workspace, self._rejected)
+            state.waiting = sorted({*state.waiting, *plan.unmigrated})
             for table, row_id in plan.collisions:
                 session.check_references(table, _has_value(workspace, row_id))
             if not (plan.edits or force):

@@ -11,6 +11,8 @@ import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import ID_BLOCK
+from meshnode.model.policy import TableClass
+from meshnode.model.schema_records import FileVersion
 from meshnode.store.sqlite.database import Queryable, Tx
 
 _TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")
@@ -32,12 +34,27 @@ class Existing(StrEnum):
     CURRENT = "current"  # the file that the store was just moved out of
 
 
+class Missing(StrEnum):
+    """What to do if a table rebuild left most rows out."""
+
+    ASK = "ask"
+    DELETE = "delete"
+    RESTORE = "restore"
+
+
 class FileOptions(msgspec.Struct, frozen=True, kw_only=True):
     """What the user chose at adoption, and what `release` must restore."""
 
     schema: str = "main"
     tables: list[str] = []  # by their names in the file
+    whole: bool = False  # tables that the application adds sync too
+    excluded: list[str] = []  # the tables that the user left out
+    renamed: dict[str, str] = {}  # the replicated names of the tables that the application has renamed
+    was_empty: bool = False  # the file gets the tables of other members' files
+    check_versions: bool = True
     own_numbers: list[str] = []  # the tables whose integer keys the application chooses
+    own_numbers_in_all: bool = False  # and so it does in the tables that it adds
+    table_class: TableClass | None = None  # the class of those tables
     created: list[str] = []  # the tables that `table add` created in the file
     references: dict[str, str] = {}  # undeclared foreign keys, from `table.column` to a table or to ""
     id_block: int = ID_BLOCK
@@ -65,6 +82,11 @@ class FileState(msgspec.Struct, kw_only=True):
     pristine: bool = False  # the file had never been adopted when its rows were found
     recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
+    version: FileVersion | None = None  # as of the last capture
+    waiting: list[int] = []  # tables with rows that wait until the file is migrated
+    schema_generation: int = 0  # of the members' schema records, when those rows were last tried
+    seen_conflict: int = 0  # the last change to the engine's conflicts that was searched for migrated values
+    missing: Missing = Missing.ASK
     released: bool = False
     released_ms: int = 0
     problem: str = ""  # why the file is paused

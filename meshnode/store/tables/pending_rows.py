@@ -12,6 +12,9 @@ from meshnode.store.sqlite.database import Tx
 RowId: TypeAlias = tuple[int, bytes]
 """A table number and an encoded key."""
 
+OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?)"
+"""An SQL condition for the rows of one file."""
+
 ALONE: Final = b""
 """The changeset of a row that may be checked out by itself."""
 
@@ -64,11 +67,8 @@ def end_changeset(tx: Tx, changeset: bytes) -> None:
 
 def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:
     """Yield a file's queued rows, oldest first. A row appears once for each of its changesets."""
-    yield from tx.execute(
-        "SELECT table_no, key FROM meshnode_pending NOT INDEXED"
-        " WHERE table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?) ORDER BY seq",
-        (file_no,),
-    )
+    sql = f"SELECT table_no, key FROM meshnode_pending NOT INDEXED WHERE {OF_FILE} ORDER BY seq"  # noqa: S608
+    yield from tx.execute(sql, (file_no,))
 
 
 def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:

@@ -2,7 +2,7 @@
 
 The file is backed up in the node's home, and then gets capture triggers, two small tables and WAL mode. Tables that
 cannot sync stay local and are listed with the reason. The node and the application may both keep running. Run the
-command again to add tables, or to answer a question that `status` shows.
+command again to add tables that were left out, or to answer a question that `status` shows.
 
 On a device that joined the mesh, existing rows are compared with the mesh's once the node has caught up with a peer.
 They never overwrite newer data.
@@ -40,6 +40,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--existing",
         choices=("copy", "merge"),
         help="if ids overlap with the mesh's: the file is an older copy, or an unrelated database to merge",
+    )
+    parser.add_argument(
+        "--missing",
+        choices=("delete", "restore"),
+        help="if a migration rebuilt a table without most of its rows: delete them everywhere, or put them back",
+    )
+    parser.add_argument(
+        "--version-check",
+        action=argparse.BooleanOptionalAction,
+        help="let changes from a newer version of the application wait until this file is migrated (default: on)",
     )
     parser.add_argument(
         "--reference",
@@ -96,6 +106,8 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
             existing=options.existing,
             references=references,
             id_block=options.id_block,
+            missing=options.missing,
+            check_versions=options.version_check,
             dry_run=options.dry_run,
         )
     )
@@ -119,6 +131,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
 def _print(view: AdoptedView) -> None:
     verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
     names = ", ".join(map(cell, view.tables))
+    names = names or "it gets those that the application or other devices create"
     print(f"{verb} {pluralize(len(view.tables), 'table')} of {printable(view.database)}: {names}")
     for table, reason in view.local.items():
         print(f"Table {cell(table)} stays local: {printable(reason)}.")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -18,6 +18,8 @@ POSITION: Final = "meshnode_position"
 WRITTEN, INSERTED, DELETED = range(3)  # the kinds of note
 BUSY_S: Final = 1.0  # how long one attempt waits for the application's lock
 
+_QUIET_S: Final = 0.25
+_QUIET_POLLS: Final = 5
 _EPOCH_JULIAN_DAY: Final = 2440587.5
 _DAY_MS: Final = 86_400_000
 
@@ -90,6 +92,20 @@ def schema_version(db: sqlite3.Connection) -> int:
     return int(db.execute("PRAGMA main.schema_version").fetchall()[0][0])
 
 
+def wait_until_quiet(db: sqlite3.Connection, pause: Callable[[float], None]) -> None:
+    """Let a migration that takes several transactions finish. Raises if a write transaction stays open."""
+    seen, polls = None, 0
+    while polls < _QUIET_POLLS:
+        now = (schema_version(db), db.execute("PRAGMA main.data_version").fetchall())
+        if now == seen:
+            break
+        polls = polls + 1 if seen is not None and now[0] == seen[0] else 0  # ordinary writes may never pause
+        seen = now
+        pause(_QUIET_S)
+    with transaction(db, write=True):
+        pass
+
+
 def needs_application_code(error: sqlite3.OperationalError) -> bool:
     """Return whether a statement failed for lack of a function, collation or module that the application provides."""
     return str(error).startswith("no such")
@@ -141,6 +157,12 @@ def last_note(db: sqlite3.Connection, up_to: int = 2**63 - 1) -> tuple[int, floa
         "SELECT seq, at FROM meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1", (up_to,)
     ).fetchall()
     return (rows[0][0], rows[0][1]) if rows else None
+
+
+def first_note_ms(db: sqlite3.Connection, after: int) -> int | None:
+    """Return the time of the note that follows this one, or None if there is none."""
+    rows = db.execute("SELECT at FROM meshnode_notes WHERE seq > ? ORDER BY seq LIMIT 1", (after,)).fetchall()
+    return note_ms(rows[0][0]) if rows else None
 
 
 def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:

@@ -22,18 +22,8 @@ from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
 from meshnode.store.tables.eligibility import column_of
 
-LEDGERS: Final = frozenset(
-    (
-        *("django_migrations", "alembic_version", "migratehistory", "_yoyo_migration", "_yoyo_log", "_yoyo_version"),
-        *("_sqlx_migrations", "__diesel_schema_migrations", "_prisma_migrations", "flyway_schema_history"),
-        *("schema_migrations", "ar_internal_metadata", "_sqlite_migrations", "knex_migrations", "goose_db_version"),
-        "migrations",
-        *("__drizzle_migrations", "__efmigrationshistory", "room_master_table", "sequelizemeta"),
-    )
-)
-"""Tables in which migration tools record what they did to this one file."""
-
 NOT_CHOSEN: Final = "it was left out at adoption"
+BAD_NAME: Final = "its name is not UTF-8"
 LEDGER: Final = "it records which migrations ran on this device"
 _SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
 _ID_SUFFIX: Final = re.compile(r"(_[iI]|[a-z]I)[dD]\Z")

@@ -14,7 +14,7 @@ from typing import Any, Final
 from meshnode.errors import BusyError, StoreError
 from meshnode.features.adoption.file import sql_text
 from meshnode.features.adoption.file.app_file import DELETED, INSERTED, NOTES, POSITION, WRITTEN, has_table
-from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.file.tables import AppTable, table_number
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
@@ -47,6 +47,12 @@ def check_names_free(catalog: Catalog) -> None:
 def is_watched(catalog: Catalog, table: AppTable) -> bool:
     """Return whether all of a table's capture triggers are installed and unmodified."""
     return all(catalog.get(("trigger", name)) == sql for name, sql in _triggers(table).items())
+
+
+def has_triggers_of(catalog: Catalog, former_name: str, table: AppTable) -> bool:
+    """Return whether a table has the capture triggers of another name. They follow ALTER TABLE RENAME."""
+    sql = catalog.get(("trigger", f"meshnode_capture_{table_number(former_name)}_insert"))
+    return isinstance(sql, str) and f" AFTER INSERT ON {quote(table.name)} " in sql
 
 
 def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> bool:

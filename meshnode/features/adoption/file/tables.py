@@ -13,6 +13,7 @@ import msgspec
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.model.tokens import parent_name
+from meshnode.store.tables.affinity import reads_as_number
 from meshnode.store.tables.definition import Column, quote
 
 Values: TypeAlias = dict[str, Any]
@@ -110,8 +111,7 @@ class AppTable:
 
     @cached_property
     def number(self) -> int:
-        """Identifies the table in capture notes, on every device alike."""
-        return zlib.crc32(self.name.encode()) >> 1
+        return table_number(self.name)
 
     @cached_property
     def key_condition(self) -> str:
@@ -124,9 +124,22 @@ class AppTable:
         return tuple([row.get(name) for name in self.key_names])
 
 
+def table_number(name: str) -> int:
+    """Return the number that stands for a table in capture notes and in the names of its triggers."""
+    return zlib.crc32(name.encode()) >> 1
+
+
 def same_value(one: Any, other: Any) -> bool:
     """Return whether SQLite stores two values alike. In Python, 1 equals 1.0."""
     return type(one) is type(other) and bool(one == other)
+
+
+def same_after_conversion(one: Any, other: Any) -> bool:
+    """Return whether two values are the same, or a change of the column's type could have turned one into the other."""
+    if type(one) is type(other):
+        return bool(one == other)
+    numbers = [float(each) if isinstance(each, str) and reads_as_number(each) else each for each in (one, other)]
+    return bool(numbers[0] == numbers[1])
 
 
 def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Sequence[str] | Mapping[str, Any]) -> list[str]:

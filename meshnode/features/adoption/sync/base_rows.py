@@ -71,6 +71,7 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     rival: bytes | None = None  # the key of the row that is shown instead
     problem: str = ""  # why the store's version is invalid; `values` is the last valid one unless the row is hidden
     revived: bool = False  # the row was deleted once
+    outdated: list[str] = []  # columns that keep their migrated value, because the store's is from an older version
 
     @property
     def own(self) -> Values:
@@ -119,6 +120,12 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, B
     """Return the keys and base rows that follow a key."""
     sql = "SELECT key, row FROM meshnode_base WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?"
     return [(key, unpack(row)) for key, row in tx.execute(sql, (table_no, after, limit)).fetchall()]
+
+
+def unsigned_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
+    """Yield a table's base rows that are queued for signing."""
+    sql = "SELECT row FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key) WHERE table_no = ?"
+    return (unpack(row) for (row,) in tx.execute(sql, (table_no,)))
 
 
 def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -> None:

@@ -14,6 +14,7 @@ from meshnode.api.views.common import parse_table
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import RegistrationError
@@ -21,6 +22,7 @@ from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Reference
 from meshnode.model.tokens import plain_name, token_name
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows
@@ -38,6 +40,7 @@ class Scan(StrEnum):
 
     NONE = ""
     COMPARE = "compare"  # writes may have left no notes: compare the rows with their base
+    REBUILT = "rebuilt"  # the same, and the table had no triggers, so the rows that it lacks were deleted
     MATCH = "match"  # there is no base: match the rows with the store's
 
 
@@ -50,6 +53,10 @@ class Binding(msgspec.Struct, frozen=True):
     columns: list[str]
     scan: Scan
     added: list[str] = []  # columns that are new since the last scan
+    dropped: list[str] = []  # and those that are gone
+    renamed: dict[str, str] = {}  # the former name of each column that took over another's values
+    fillers: dict[str, Any] = {}  # the value that a migration gave to each column when it added it
+    rewritten_by: dict[str, list[bytes]] = {}  # the ids of the versions that rewrote each column
 
 
 @dataclass(frozen=True)
@@ -109,20 +116,30 @@ def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> No
     """Schedule a scan of all of a file's tables, or of one."""
     for no, binding in read_bindings(tx, file_no).items():
         if only in (None, no):
-            _save(tx, no, file_no, msgspec.structs.replace(binding, scan=scan))
+            save(tx, no, file_no, msgspec.structs.replace(binding, scan=scan))
 
 
 def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
     """Record that these tables were scanned, and queue all their rows for checkout."""
     for no, binding in read_bindings(tx, file_no).items():
         if no in table_nos:
-            _save(tx, no, file_no, msgspec.structs.replace(binding, scan=Scan.NONE, added=[]))
+            save(tx, no, file_no, msgspec.structs.replace(binding, scan=Scan.NONE, added=[], dropped=[]))
             pending_rows.add_table(tx, no)
 
 
 def mesh_name(options: FileOptions, table: str) -> tuple[str, str]:
     """Return the schema and plain name under which a table of the file replicates."""
+    table = options.renamed.get(table, table)
     return parse_table(table) if "." in table else (options.schema, table)
+
+
+def with_new_table(options: FileOptions, name: str, renamed: Mapping[str, str], *, own_numbers: bool) -> FileOptions:
+    """Return the options with those for one more table. `renamed` has the tables that other members have renamed."""
+    return msgspec.structs.replace(
+        options,
+        own_numbers=sorted({*options.own_numbers, *([name] if own_numbers else [])}),
+        renamed={**options.renamed, **({name: renamed[name]} if name in renamed else {})},
+    )
 
 
 def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable) -> TableEntry:
@@ -133,7 +150,17 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
         return plain
     keyed = context.tables.entry(tx, schema, token_name(name))
     preferred, other = (plain, keyed) if table.name in options.own_numbers else (keyed, plain)
-    return other if has_events(tx, other.no) and not has_events(tx, preferred.no) else preferred
+    return other if _is_used(context, tx, other) and not _is_used(context, tx, preferred) else preferred
+
+
+def _is_used(context: Context, tx: Tx, entry: TableEntry) -> bool:
+    return has_events(tx, entry.no) or (entry.no not in context.adopted and is_copy(tx, entry))
+
+
+def is_copy(tx: Tx, entry: TableEntry) -> bool:
+    """Return whether a table of the store was created from the definition of another member's file."""
+    definitions = (each for _, each in schema_records.definitions(tx)) if entry.registered else ()
+    return any((each.schema, each.table) == (entry.schema, entry.name) and each.file for each in definitions)
 
 
 def has_events(tx: Tx, table_no: int | None) -> bool:
@@ -169,7 +196,8 @@ def bind(
     known = {binding.name: (no, binding) for no, binding in read_bindings(tx, file.no).items()}
     bound = []
     for table in tables:
-        no, before = known.get(table.name, (None, None))
+        no, earlier = known.get(table.name, (None, None))
+        before = earlier
         if no is None or before is None or before.scan is Scan.MATCH or before.key != list(table.key_names):
             entry, before = choose_entry(context, tx, file.options, table), None
             if no is not None and no != entry.no:
@@ -182,7 +210,7 @@ def bind(
         if before is not None and table.name in unwatched:
             sample = "the capture triggers were missing and have been restored; scanning the table for missed writes"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
-        _save(tx, bound[-1].no, file.no, _binding(table, before, unwatched=table.name in unwatched))
+        save(tx, bound[-1].no, file.no, _binding(table, earlier, before, unwatched=table.name in unwatched))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
     return bound
 
@@ -220,22 +248,33 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
             "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
         )
     key = [column.name for column in destination.key][: len(destination.key) - destination.has_token]
-    if entry.no not in context.adopted and key != list(table.key_names):
+    if entry.no not in context.adopted and key != list(table.key_names) and not is_copy(tx, entry):
         return "the node has a table with the same name and another key"
     return ""
 
 
-def _binding(table: AppTable, before: Binding | None, *, unwatched: bool) -> Binding:
+def _binding(table: AppTable, earlier: Binding | None, based: Binding | None, *, unwatched: bool) -> Binding:
+    """Return a table's next binding. `based` is the earlier one, if its base rows are still valid."""
     types = [(column.name, column.declared, column.not_null) for column in (*table.key, *table.columns.values())]
     definition = repr((types, table.uniques, table.references, sorted(table.checked)))
-    scan, added = Scan.MATCH, []
-    if before is not None:
-        scan = Scan.COMPARE if unwatched or definition != before.definition else before.scan
-        added = [name for name in table.columns if name in before.added or name not in before.columns]
-    return Binding(table.name, definition, list(table.key_names), list(table.columns), scan, added)
+    binding = Binding(table.name, definition, list(table.key_names), list(table.columns), Scan.MATCH)
+    if earlier is not None:
+        histories = {"renamed": earlier.renamed, "fillers": earlier.fillers, "rewritten_by": earlier.rewritten_by}
+        kept = {field: {k: v for k, v in each.items() if k in table.columns} for field, each in histories.items()}
+        binding = msgspec.structs.replace(binding, **kept)
+    if based is None:
+        return binding
+    changed = Scan.COMPARE if definition != based.definition else Scan.NONE
+    return msgspec.structs.replace(
+        binding,
+        scan=Scan.REBUILT if unwatched else based.scan or changed,
+        added=[name for name in table.columns if name in based.added or name not in based.columns],
+        dropped=[name for name in (*based.dropped, *based.columns) if name not in table.columns],
+    )
 
 
-def _save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
+def save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
+    """Store a binding."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_file_tables VALUES (?, ?, ?)",
         (table_no, file_no, msgspec.msgpack.encode(binding)),
@@ -247,8 +286,11 @@ def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable) ->
     key.update({table.token: "INTEGER"} if table.token else {})
     columns = {name: store_type(column) for name, column in table.app.columns.items()}
     columns.update({reference.cell: "BLOB" for reference in table.app.references})
+    before = context.destination(tx, entry)
     if not create_store_table(tx, entry.text, key, columns) and entry.registered:
         return
+    if before is not None and before.key_names != key.keys():
+        request_table_history(context, tx, entry)  # events with the new key were dropped on arrival
     sibling = context.tables.named(tx, entry.schema, plain_name(entry.name))
     if sibling.registered and sibling is not entry:
         context.tables.unregister(tx, sibling)

@@ -5,7 +5,7 @@ Reading a row twice changes nothing, so capture can be repeated after a crash.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.app_file import FileRow, Note
 from meshnode.features.adoption.file.tables import Values, differing, same_value
+from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -24,13 +25,14 @@ from meshnode.store.tables.token_keys import birth_token
 
 
 class Capture:
-    """Captures rows of one table. `added` are the columns that a migration has just created."""
+    """Captures rows of one table. `seeds` is given if the snapshot has a migration, which may explain any change."""
 
-    def __init__(self, workspace: Workspace, table: BoundTable, added: Collection[str] = ()) -> None:
+    def __init__(self, workspace: Workspace, table: BoundTable, seeds: Seeds | None = None) -> None:
         self._workspace = workspace
         self._tx = workspace.tx
         self._table = table
-        self._added = added
+        self._binding = workspace.bindings[table.no]
+        self._seeds = seeds
 
     def read(self, rows: Iterable[FileRow]) -> list[FileRow]:
         """Capture rows, and return the keys of others that must be read too.
@@ -62,6 +64,8 @@ class Capture:
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
+            if values is not None and self._seeds is not None:  # a migration may empty a table and fill it again
+                note = Note(note.written_ms)
             renewed = note.deleted_ms is not None and table.is_numbered
             if values is not None and same_key and not renewed:
                 self._update(found, values, note)
@@ -75,6 +79,8 @@ class Capture:
     def _insert(self, values: Values, note: Note) -> None:
         workspace, table = self._workspace, self._table
         key = mesh_key(workspace, table, values)
+        if self._seeds is not None and table.is_numbered:
+            key = self._seeds.take(workspace, table, values) or key
         if table.token is not None and table.token not in key:
             # Not random, so that a store restored from a backup gives the same insert the same token again.
             digest = blake3_256(workspace.context.site + cbor.encode(key))
@@ -82,8 +88,9 @@ class Capture:
         row = (table.no, table.encode_key(key))
         before = base_rows.get(self._tx, row)
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
-        after = new_base(workspace, table, key, values, Unsigned(action, list(table.app.columns)))
-        self._save(row, before, after, note.written_ms)
+        names = list(table.app.columns)
+        unsigned = Unsigned(action, names) if self._seeds is None else Unsigned(action, unproven=names)
+        self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
     def _update(self, found: tuple[bytes, BaseRow], values: Values, note: Note) -> None:
         table, before = self._table, found[1]
@@ -98,9 +105,7 @@ class Capture:
             {*self._workspace.parent_claims(table, values), *self._workspace.parent_claims(table, after.own)}
         )
         unsigned = before.unsigned or Unsigned(Action.UPDATE)
-        written = [name for name in changed if name not in self._added]
-        filled = [name for name in changed if name in self._added]
-        unproven = [name for name in filled if not same_value(values[name], table.checks.defaults.get(name))]
+        written, unproven = self._classify(values, before, changed)
         recreated = note.deleted_ms is not None and unsigned.action is Action.UPDATE
         if written or unproven or recreated or set(after.parents) != set(before.parents):
             after.unsigned = Unsigned(
@@ -110,6 +115,18 @@ class Capture:
             )
         if changed or after != before:
             self._save((table.no, found[0]), before, after, note.written_ms)
+
+    def _classify(self, values: Values, before: BaseRow, changed: list[str]) -> tuple[list[str], list[str]]:
+        """Split a row's changed columns into those that a user wrote, and those that a migration may have."""
+        added, renamed = self._binding.added, self._binding.renamed
+        old = [name for name in changed if name not in added]
+        new = [
+            name
+            for name in added
+            if (name in renamed and renamed[name] in before.own)
+            or (name in changed and not same_value(values[name], self._table.checks.defaults.get(name)))
+        ]
+        return (old, new) if self._seeds is None else ([], [*old, *new])
 
     def _save(self, row: RowId, before: BaseRow | None, after: BaseRow, at_ms: int) -> None:
         base_rows.replace(self._tx, row, before, after)

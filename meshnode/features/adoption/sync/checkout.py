@@ -27,10 +27,10 @@ from meshnode.model.conflict import Status
 from meshnode.model.tokens import without_internal
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows
-from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
 _UNDONE: Final = b"undone"  # the changeset that keeps the rows of an undone checkout together
-_OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?)"
+_OUTDATED: Final = "not shown: the edit is from an older version, and appears once its device has been upgraded"
 _TEXTS: Final = {
     Hidden.INCOMPLETE: "hidden: the row was edited on one device and deleted on another",
     Hidden.SAME_ID: "hidden: another row has the same id; resolving gives this one a new id",
@@ -49,6 +49,7 @@ class Plan:
     more: bool = False  # further rows are ready
     delayed: bool = False  # other rows wait for the rest of a changeset
     awaits_repair: bool = False
+    unmigrated: set[int] = field(default_factory=set)  # tables with rows that wait until the file is migrated
     collisions: list[tuple[BoundTable, int]] = field(default_factory=list)  # ids that two different rows have
 
 
@@ -75,6 +76,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
     result = Plan(
         _edits(workspace, visibility.before, after), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed)
     )
+    result.unmigrated = visibility.unmigrated
     undo = [(edit.row, visibility.before[edit.row]) for edit in result.edits]
     tx.executemany(
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
@@ -82,7 +84,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
     any_active = bool(after) and file_conflicts.any_active(tx)
     for row, base in after.items():
         table, detail = workspace.tables[row[0]], None
-        if base is not None and (base.hidden or base.problem):
+        if base is not None and (base.hidden or base.problem or base.outdated):
             detail = describe(workspace, row, base, visibility.missing_parents(table, base))
             if base.hidden is Hidden.SAME_ID:
                 result.collisions.append((table, base.values[table.key_names[0]]))
@@ -96,12 +98,12 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
 
 def confirm(tx: Tx, file_no: int) -> None:
     """Drop the earlier base rows of a checkout that the file has committed."""
-    tx.execute(f"DELETE FROM meshnode_undo WHERE {_OF_FILE}", (file_no,))  # noqa: S608
+    tx.execute(f"DELETE FROM meshnode_undo WHERE {OF_FILE}", (file_no,))  # noqa: S608
 
 
 def undo(tx: Tx, file_no: int) -> None:
     """Restore the base rows of a checkout that the file has not committed, and queue the rows again."""
-    for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {_OF_FILE}", (file_no,)).fetchall():  # noqa: S608
+    for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {OF_FILE}", (file_no,)).fetchall():  # noqa: S608
         row = (table_no, key)
         base_rows.replace(tx, row, base_rows.get(tx, row), packed and base_rows.unpack(packed))
         pending_rows.add(tx, [row], _UNDONE)
@@ -114,6 +116,11 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or base.hidden is Hidden.DELETED:
         return None
+    if not (base.hidden or base.problem):
+        name = base.outdated[0]
+        theirs = Version(stored.newest([name]), stored.values.get(name))
+        ours = Version.local(workspace.context.site, 0, base.values[name])
+        return Detail(file_conflicts.VALUE, theirs, ours, name, _OUTDATED)
     first = Version(stored.newest(table.app.claimed if base.rival else stored.values), without_internal(base.values))
     if base.hidden in (Hidden.NO, Hidden.INVALID):
         valid = None if base.hidden else without_internal(base.view)

@@ -98,9 +98,7 @@ class Matcher:
 
     def _found(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         table, state = self._table, self._state
-        own = dict(values)
-        for reference in table.app.references:
-            own.update(workspace.translate(reference, workspace.shown_parent(reference, values)))
+        own = workspace.in_mesh(table, values)
         key = mesh_key(workspace, table, values)
         if table.is_numbered:
             key = self._identify(workspace, own, note)

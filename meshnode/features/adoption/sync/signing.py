@@ -8,20 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
+from meshnode.features.adoption.file.tables import Reference, Values, differing, same_after_conversion, same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations import doubts
+from meshnode.features.adoption.migrations.doubts import Doubt
+from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import base_rows, limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
-from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import held
@@ -41,11 +45,11 @@ def sign(workspace: Workspace) -> tuple[int, int, bool]:
     """
     tx, context, allowed = workspace.tx, workspace.context, may_write(workspace.context)
     if allowed:
-        sql = "UPDATE meshnode_unsigned SET queue = ? WHERE file_no = ? AND queue = ?"
-        tx.execute(sql, (Queue.WRITTEN.value, workspace.file_no, Queue.DEFERRED.value))
+        workspace.requeue(Queue.DEFERRED)
     queue = Queue.FOUND if _queued(workspace, Queue.FOUND, 1) else Queue.WRITTEN
     member, rows = context.membership.by_site.get(context.site), 0
     writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
+    found: list[Doubt] = []
 
     def changes() -> Iterator[tuple[int, LocalChange]]:
         nonlocal rows
@@ -55,9 +59,11 @@ def sign(workspace: Workspace) -> tuple[int, int, bool]:
                 table = workspace.tables[table_no]
                 floor_ms = max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
                 signed_ms = min(max(at_ms, floor_ms), workspace.now_ms)
-                yield from ((signed_ms, each) for each in _settle(workspace, table, key, at_ms, allowed=allowed))
+                yield from ((signed_ms, each) for each in _settle(workspace, (table_no, key), at_ms, found, allowed))
 
     events = write_captured(context, tx, changes())
+    if found:
+        events += write_captured(context, tx, ((workspace.now_ms, each) for each in doubts.settle(workspace, found)))
     return rows, events, queue is Queue.FOUND
 
 
@@ -71,14 +77,14 @@ def _queued(workspace: Workspace, queue: Queue, limit: int) -> list[tuple[int, i
     return list(found)
 
 
-def _settle(workspace: Workspace, table: BoundTable, key: bytes, at_ms: int, *, allowed: bool) -> list[LocalChange]:
-    """Update a queued row's base and record its conflicts. Return the changes to sign."""
-    tx, row = workspace.tx, (table.no, key)
+def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], allowed: bool) -> list[LocalChange]:
+    """Update a queued row's base, record its conflicts and add its doubts to `found`. Return the changes to sign."""
+    tx, table = workspace.tx, workspace.tables[row[0]]
     base = base_rows.get(tx, row)
     outcome = _Outcome(base)
     if base is not None and base.unsigned is not None:
         outcome = _RowSigner(workspace, table, row, base, at_ms).decide(base.unsigned)
-    if outcome.changes and not allowed:
+    if (outcome.changes or outcome.doubts) and not allowed:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
         if not workspace.context.env.writes_paused():
@@ -86,7 +92,10 @@ def _settle(workspace: Workspace, table: BoundTable, key: bytes, at_ms: int, *, 
         return []
     tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
     base_rows.replace(tx, row, base, outcome.base)
+    if outcome.base is not None and outcome.base.unsigned is not None:
+        workspace.enqueue(row, Queue.WAITING, at_ms)
     pending_rows.add(tx, [row])
+    found += outcome.doubts
     for column, ours, theirs in outcome.conflicts:
         file_conflicts.keep_value(
             tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
@@ -99,6 +108,8 @@ class _Outcome:
     base: BaseRow | None
     changes: list[LocalChange] = field(default_factory=list)
     conflicts: list[tuple[str | None, object, Version]] = field(default_factory=list)  # column, our value, the mesh's
+    doubts: list[Doubt] = field(default_factory=list)
+    postponed: list[str] = field(default_factory=list)  # columns to compare once the file has been migrated further
 
 
 class _RowSigner:
@@ -111,6 +122,7 @@ class _RowSigner:
         self._base = base
         self._at_ms = at_ms
         self._stored = store_rows.load(workspace.tx, table, row[1])
+        self._provenance = workspace.provenance(table)
         self._outcome = _Outcome(None)
 
     def decide(self, unsigned: Unsigned) -> _Outcome:
@@ -131,7 +143,11 @@ class _RowSigner:
         stored = self._stored
         if stored is None or not stored.state.exists:
             return
-        edited = differing(stored.values, self._base.values, self._table.app.columns)
+        edited = [
+            name
+            for name in differing(stored.values, self._base.values, self._table.app.columns)
+            if not self._provenance.is_generated(name, stored.newest([name]), stored.values.get(name))
+        ]
         if edited and stored.whole:
             rank = stored.newest(edited)
             self._outcome.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
@@ -156,7 +172,8 @@ class _RowSigner:
             payload, settled = self._whole_row(unsigned, own, carried), carried
         values = {**base.values, **{name: own.get(name) for name in settled}}
         if stored is not None and not whole:  # a checkout keeps a local value until the store's changes
-            values.update({name: stored.values[name] for name in read if name in stored.values and name not in settled})
+            local = (name for name in read if name not in settled and name not in self._outcome.postponed)
+            values.update({name: stored.values[name] for name in local if name in stored.values})
         if payload is not None:
             for reference, parent in parents.items():
                 payload.update(
@@ -166,7 +183,9 @@ class _RowSigner:
             self._emit(values, payload, whole=whole)
         kept = {name: value for name, value in base.kept.items() if name not in settled}
         mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
-        self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=None)
+        action = Action.FOUND if unsigned.action is Action.FOUND else Action.UPDATE
+        later = Unsigned(action, unproven=self._outcome.postponed) if self._outcome.postponed else None
+        self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later)
 
     def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
         """Return the payload that creates the row, or None if a delete in the store wins."""
@@ -174,15 +193,23 @@ class _RowSigner:
         if stored is not None and stored.whole:
             for name in differing(stored.values, self._base.values, differing(stored.values, own, carried)):
                 self._conflict(name, own.get(name), stored.newest([name]))
-        elif stored is not None and unsigned.action in (Action.UPDATE, Action.FOUND):
-            if unsigned.action is Action.UPDATE and not (unsigned.written or unsigned.unproven):
-                return None
-            tombstone = stored.state.tombstone or stored.latest
-            self._outcome.conflicts.append((None, {name: own.get(name) for name in carried}, Version(tombstone, None)))
-            if unsigned.action is Action.FOUND or written_ms(tombstone) > self._at_ms:
-                return None
+        elif stored is not None and self._yields_to_delete(unsigned, stored, {name: own.get(name) for name in carried}):
+            return None
         explicit = table.checks.defaults if table.token else ()  # a null that is left out would show as the default
         return {name: own.get(name) for name in carried if own.get(name) is not None or name in explicit}
+
+    def _yields_to_delete(self, unsigned: Unsigned, stored: StoreRow, row: Values) -> bool:
+        """Return whether the store's delete of the row wins, and record the conflict if there is one."""
+        tombstone = stored.state.tombstone or stored.latest
+        if unsigned.action is Action.FOUND or (unsigned.action is Action.UPDATE and unsigned.written):
+            self._outcome.conflicts.append((None, row, Version(tombstone, None)))
+            return unsigned.action is Action.FOUND or written_ms(tombstone) > self._at_ms
+        is_seed = unsigned.unproven and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
+        if unsigned.action is not Action.UPDATE and not (unsigned.action is Action.INSERT and is_seed):
+            return False
+        if changed := {name: row[name] for name in unsigned.unproven if row.get(name) is not None}:
+            self._doubt(None, row, Version(tombstone, None), changed)
+        return True
 
     def _changed_cells(
         self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]
@@ -194,18 +221,58 @@ class _RowSigner:
         for name in filter(changed.__contains__, carried):
             value, rank = own.get(name), stored.state.columns.get(name)
             unproven = name in unsigned.unproven
-            if value is None and (unproven or unsigned.action is Action.INSERT):
+            if value is None and unsigned.action in (Action.INSERT, *([Action.FOUND] if unproven else [])):
                 continue
-            if unproven and rank is None and same_value(value, self._table.checks.defaults.get(name)):
+            if unproven and rank is None and self._shows_default(name, value):
                 defaults.append(name)
                 continue
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
-            if rank is not None and (unproven or not same_value(stored.values.get(name), self._base.values.get(name))):
+            if rank is None or (
+                self._found_wins(unsigned, name, value, rank) if unproven else self._edit_wins(name, value, rank)
+            ):
+                payload[name] = value
+        return payload, [name for name in carried if name not in defaults and name not in self._outcome.postponed]
+
+    def _shows_default(self, name: str, value: Any) -> bool:
+        is_carried_over = name in self._workspace.bindings[self._table.no].renamed
+        return same_value(value, self._table.checks.defaults.get(name)) and not is_carried_over
+
+    def _edit_wins(self, name: str, value: Any, rank: Rank) -> bool:
+        """Decide between a user's edit and the store's value."""
+        theirs = self._theirs(name)
+        if same_value(theirs, self._base.values.get(name)) or self._provenance.is_generated(name, rank, theirs):
+            return True
+        self._conflict(name, value, rank)
+        return written_ms(rank) <= self._at_ms
+
+    def _found_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
+        """Decide between the store's value and one that may be outdated or come from a migration."""
+        workspace, provenance, theirs = self._workspace, self._provenance, self._theirs(name)
+        order = provenance.order(rank)
+        if order.is_ahead:
+            self._outcome.postponed.append(name)
+            return False
+        was_input = name in self._base.values and same_after_conversion(theirs, self._base.values[name])
+        if was_input and (order is not Order.SAME or rank[SITE_OF_RANK] == workspace.context.site):
+            return True  # this device is the first to migrate the value
+        if unsigned.action is Action.FOUND:
+            self._conflict(name, value, rank)
+            return False
+        if same_value(value, workspace.bindings[self._table.no].fillers.get(name, ...)):
+            return False
+        if name not in self._base.values and provenance.is_filler(name, rank, theirs):
+            return True
+        if provenance.came_with_migration(rank) and self._has_unseen_edit(name, rank):
+            if not provenance.is_generated(name, rank, theirs):
                 self._conflict(name, value, rank)
-                if unproven or written_ms(rank) > self._at_ms:
-                    continue
-            payload[name] = value
-        return payload, [name for name in carried if name not in defaults]
+            return True
+        self._doubt(name, value, Version(rank, theirs), {name: value})
+        return False
+
+    def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
+        """Return whether the event overwrote an edit from this device that its author had not received."""
+        found = conflict_store.watched(self._workspace.tx, *self._row)
+        return any((each.column, each.theirs.rank, each.status) == (name, rank, Status.OPEN) for each in found)
 
     def _parent_cell(
         self,
@@ -247,9 +314,16 @@ class _RowSigner:
         """Return the hidden rows that this one stands for. They get the same writes, so that they stay equal to it."""
         return [row.values for _, row in base_rows.rows_with(self._workspace.tx, *self._row, Role.DUPLICATE)]
 
-    def _conflict(self, column: str, value: object, rank: Rank) -> None:
+    def _theirs(self, column: str) -> Any:
         assert self._stored is not None
-        self._outcome.conflicts.append((column, value, Version(rank, self._stored.values.get(column))))
+        return self._stored.values.get(column)
+
+    def _conflict(self, column: str, value: object, rank: Rank) -> None:
+        self._outcome.conflicts.append((column, value, Version(rank, self._theirs(column))))
+
+    def _doubt(self, column: str | None, value: object, theirs: Version, changed: Values) -> None:
+        ours = Version.local(self._workspace.context.site, self._at_ms, value)
+        self._outcome.doubts.append(Doubt(self._row, column, ours, theirs, changed))
 
     def _can_carry(self, column: str, value: object) -> bool:
         problem = limits.value_problem(value, len(self._row[1]) + len(column.encode()))

@@ -58,6 +58,12 @@ def load(tx: Tx, table: BoundTable, key_bytes: bytes) -> StoreRow | None:
     return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, _is_whole(table, state))
 
 
+def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
+    """Return a live row's value in a column that the store has, even if the file no longer does."""
+    key = [row.values[name] for name in table.key_names]
+    return tx.execute(_select(table.text, (column,), table.key_names), key).fetchone()[0]
+
+
 @lru_cache(maxsize=512)
 def _select(table: str, names: tuple[str, ...], key_names: tuple[str, ...]) -> str:
     where = " AND ".join(f"{quote(name)} = ?" for name in key_names)

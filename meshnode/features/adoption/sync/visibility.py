@@ -41,6 +41,7 @@ class Visibility:
 
     def __init__(self, workspace: Workspace, rejected: Mapping[RowId, str]) -> None:
         self.before: dict[RowId, BaseRow | None] = {}
+        self.unmigrated: set[int] = set()  # the tables with rows that wait until the file is migrated
         self._workspace = workspace
         self._tx = workspace.tx
         self._rejected = rejected
@@ -57,8 +58,10 @@ class Visibility:
         place = {no: at for at, no in enumerate(tables)}
         for row in sorted(rows, key=lambda row: place[row[0]]):
             base = base_rows.get(self._tx, row)
-            if base is None or base.unsigned is None:  # otherwise signing queues it again
-                stored = store_rows.load(self._tx, tables[row[0]], row[1])
+            stored = store_rows.load(self._tx, tables[row[0]], row[1])
+            if stored is not None and self._workspace.provenance(tables[row[0]]).must_wait(stored.state):
+                self.unmigrated.add(row[0])
+            elif base is None or base.unsigned is None:  # otherwise signing queues it again
                 self._waiting.pop(row, None)
                 self._decide(row, base, self._from_store(row, base, stored))
         while self._waiting or self._refute() or self._thaw():
@@ -98,14 +101,16 @@ class Visibility:
         table, old = self._workspace.tables[row[0]], base or BaseRow({})
         if not stored.whole:
             return BaseRow({**old.values, **stored.values}, hidden=Hidden.INCOMPLETE, kept=old.kept)
-        values = stored.values
+        outdated = self._outdated(table, old, stored)
+        values = {**stored.values, **{name: old.values[name] for name in outdated}} if outdated else stored.values
         written = {*differing(old.values, values, old.kept), *(values.keys() - old.values.keys())}
         kept = {name: each for name, each in old.kept.items() if name not in written}
         for name, default in table.checks.defaults.items():
             if name not in values and (table.token or table.app.columns[name].not_null):
                 kept.setdefault(name, default)
+        kept.update(self._stand_ins(table, stored, kept))
         order = stored.newest(table.app.claimed)[:CLOCK_BYTES] if len(table.app.uniques) > 1 or not table.token else b""
-        new = BaseRow(values, order=order, kept=kept, revived=stored.state.tombstone is not None)
+        new = BaseRow(values, order=order, kept=kept, revived=stored.state.tombstone is not None, outdated=outdated)
         in_file = base is not None and not base.hidden and not differing(new.own, base.own, table.app.columns)
         problem = self._rejected.get(row) or ("" if in_file else table.checks.problem(new.own))
         if not problem:
@@ -113,6 +118,30 @@ class Visibility:
         if base is None or base.hidden:
             return replace(new, hidden=Hidden.INVALID, problem=problem)
         return replace(base, problem=problem)
+
+    def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
+        """Return the columns in which a value from before a migration would replace one from after it."""
+        provenance, ranks = self._workspace.provenance(table), stored.state.columns
+        names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
+        return [
+            name
+            for name in differing(base.values, stored.values, list(names))
+            if name in ranks and provenance.is_outdated(name, ranks[name])
+        ]
+
+    def _stand_ins(self, table: BoundTable, stored: StoreRow, kept: Values) -> Values:
+        """Return values for the columns that a row lacks because it was written before they were added or renamed."""
+        provenance = self._workspace.provenance(table)
+        values = {
+            name: provenance.fillers(name)[0]
+            for name in provenance.filled
+            if name not in stored.values and name not in kept and name in table.app.columns
+            if table.app.columns[name].not_null
+        }
+        for name, former in self._workspace.bindings[table.no].renamed.items():
+            if name not in stored.values and former in stored.state.columns and former not in table.app.columns:
+                values[name] = store_rows.read_cell(self._tx, table, stored, former)
+        return values
 
     def _decide(self, row: RowId, base: BaseRow | None, new: BaseRow | None) -> None:
         self.before.setdefault(row, base)

@@ -7,10 +7,15 @@ from enum import IntEnum
 from typing import Any
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
+from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
+from meshnode.features.adoption.migrations.provenance import Provenance
+from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
-from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import RowId
 
@@ -21,18 +26,52 @@ class Queue(IntEnum):
     FOUND = 0  # existing rows, a page at a time
     WRITTEN = 1  # captured writes, all in one changeset
     DEFERRED = 2  # once this device may write
+    WAITING = 3  # once the file has the version at which the store's row was written
+
+
+class _MeshCache(Cache):
+    schema: MeshSchema | None = None
+
+
+def mesh_schema(context: Context, tx: Tx) -> MeshSchema:
+    """Return what the members have published, reading it again only if that has changed."""
+    cache = context.cache(_MeshCache)
+    if cache.schema is None or cache.schema.generation != schema_records.generation(tx):
+        cache.schema = MeshSchema(tx)
+    return cache.schema
 
 
 class Workspace:
     """The transaction, the file's tables, and the lookups that capture and checkout share."""
 
-    def __init__(self, context: Context, tx: Tx, file_no: int, tables: Sequence[BoundTable]) -> None:
+    def __init__(
+        self,
+        context: Context,
+        tx: Tx,
+        file_no: int,
+        tables: Sequence[BoundTable],
+        bindings: Mapping[int, Binding],
+        version: Version | None,
+    ) -> None:
         self.context = context
         self.tx = tx
         self.file_no = file_no
         self.tables = {table.no: table for table in tables}  # parents first
         self.now_ms = context.env.wall_ms()
+        self.bindings = bindings
+        self._version = version
         self._by_name = {table.app.name: table for table in tables}
+        self._provenances: dict[int, Provenance] = {}
+
+    @property
+    def mesh(self) -> MeshSchema:
+        return mesh_schema(self.context, self.tx)
+
+    def provenance(self, table: BoundTable) -> Provenance:
+        if table.no not in self._provenances:
+            mesh = self.mesh
+            self._provenances[table.no] = Provenance(mesh.versions, mesh.table(table.schema, table.name), self._version)
+        return self._provenances[table.no]
 
     def parent_table(self, reference: Reference) -> BoundTable:
         return self._by_name[reference.parent]
@@ -59,6 +98,18 @@ class Workspace:
             return {}
         pairs = zip(reference.columns, reference.parent_columns, strict=True)
         return {column: parent.own.get(target) for column, target in pairs if target in parent.mapped}
+
+    def in_mesh(self, table: BoundTable, view: Values) -> Values:
+        """Return a row of the file with its foreign keys as the mesh has them."""
+        own = dict(view)
+        for reference in table.app.references:
+            own.update(self.translate(reference, self.shown_parent(reference, view)))
+        return own
+
+    def requeue(self, queue: Queue) -> None:
+        """Let the rows of a queue be signed with the next captured writes."""
+        sql = "UPDATE meshnode_unsigned SET queue = ? WHERE file_no = ? AND queue = ?"
+        self.tx.execute(sql, (Queue.WRITTEN.value, self.file_no, queue.value))
 
     def enqueue(self, row: RowId, queue: Queue, at_ms: int) -> None:
         """Queue a base row for signing, with the time of its change, capped at the present."""

@@ -1,0 +1,79 @@
+"""Publish a file's version and the definitions of its tables."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema.publishing import publish
+from meshnode.features.adoption.migrations import columns
+from meshnode.features.adoption.migrations.versions import version_of
+from meshnode.features.adoption.sync.bindings import Binding, BoundTable, read_bindings, store_type
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.schema_records import ColumnDefinition, FileTable, ForeignKey, TableDefinition, VersionChange
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.definition import Column
+
+_NO_ACTION: Final = "NO ACTION"
+
+
+def announce_version(workspace: Workspace, change: VersionChange) -> None:
+    """Publish a migration, or a version that the members do not know yet."""
+    latest = workspace.mesh.versions.latest(workspace.context.site, workspace.file_no)
+    if change.migrated or latest is None or latest.version != version_of(change.version):
+        publish(workspace.context, workspace.tx, change)
+
+
+def announce_tables(workspace: Workspace, created: Collection[str]) -> None:
+    """Publish the definitions that have changed. `created` are the tables of `table add`, which the file only shows."""
+    for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
+        if no not in workspace.tables:
+            announce_removal(workspace.context, workspace.tx, no)
+        elif binding.name not in created:
+            publish(workspace.context, workspace.tx, _definition(workspace.file_no, workspace.tables[no], binding))
+        else:
+            table = workspace.tables[no]
+            key, others = ([_plain(each) for each in part] for part in (table.app.key, table.app.columns.values()))
+            publish(workspace.context, workspace.tx, TableDefinition(table.schema, table.name, (*key,), (*others,)))
+
+
+def announce_removal(context: Context, tx: Tx, table_no: int) -> None:
+    """Publish that this device no longer has a table."""
+    entry = context.tables.numbered(tx, table_no)
+    if latest := schema_records.definition_by(tx, context.site, entry.schema, entry.name):
+        publish(context, tx, replace(latest, removed=True))
+
+
+def _definition(file_no: int, table: BoundTable, binding: Binding) -> TableDefinition:
+    app = table.app
+    key = [*map(_plain, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
+    others = [
+        replace(
+            _plain(column),
+            not_null=column.not_null,
+            default=default if columns.is_small(default := table.checks.defaults.get(name)) else None,
+            filler=binding.fillers.get(name),
+            rewritten_by=tuple(binding.rewritten_by.get(name, ())),
+        )
+        for name, column in app.columns.items()
+    ]
+    others += [ColumnDefinition(each.cell, "BLOB") for each in app.references]
+    file = FileTable(
+        file_no,
+        app.name,
+        app.rowid_key,
+        tuple(each.columns for each in app.uniques[1:] if each.columns and set(each.collations) == {"BINARY"}),
+        tuple(
+            ForeignKey(each.columns, each.parent, each.parent_columns, each.on_delete or _NO_ACTION)
+            for each in app.references
+        ),
+    )
+    return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
+
+
+def _plain(column: Column) -> ColumnDefinition:
+    return ColumnDefinition(column.name, store_type(column))

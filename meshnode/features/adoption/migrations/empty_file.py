@@ -1,0 +1,73 @@
+"""Give a file that was adopted empty the tables of the other members' files.
+
+The SQL is built here from names, type names and values. No text of a peer's is run as SQL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any, Final
+
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.event import is_reserved
+from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
+from meshnode.model.tokens import is_internal
+from meshnode.store.tables.definition import quote
+
+RUN_APPLICATION: Final = (
+    "the other devices' files record which migrations have run, so this one cannot be filled: run the application "
+    "once, so that it creates its tables"
+)
+
+
+def missing_tables(workspace: Workspace, schema: str, taken: Collection[str]) -> list[str] | None:
+    """Return the statements that create the mesh's other tables, or None if only the application can create them."""
+    context, statements, names = workspace.context, [], set(map(fold, taken))
+    for (its_schema, name), table in workspace.mesh.tables.items():
+        entry = context.tables.entry(workspace.tx, its_schema, name)
+        if its_schema != schema or not entry.registered or entry.no in context.adopted:
+            continue
+        sources = [each for each in table.in_files() if each[0] != context.site]
+        if any((version := table.version_at(site)) and (version.number or version.steps) for site, _, _ in sources):
+            return None
+        if sources:
+            _, definition, file = max(sources, key=lambda source: source[1].issued)
+            if fold(file.name) not in names and not is_reserved(schema, file.name):
+                names.add(fold(file.name))
+                statements.append(_create_table(definition, file))
+    return statements
+
+
+def _create_table(definition: TableDefinition, file: FileTable) -> str:
+    key = [each.name for each in definition.key if not is_internal(each.name)]
+    columns = [each for each in (*definition.key, *definition.columns) if not is_internal(each.name)]
+    known = {each.name for each in columns}
+    parts = [*map(_column, columns), f"PRIMARY KEY ({_names(key)})"]
+    parts += [f"UNIQUE ({_names(each)})" for each in file.uniques if known.issuperset(each)]
+    parts += [
+        f"FOREIGN KEY ({_names(each.columns)}) REFERENCES {quote(each.parent)} ({_names(each.parent_columns)})"
+        f" ON DELETE {each.on_delete}"
+        for each in file.references
+        if known.issuperset(each.columns) and each.parent_columns
+    ]
+    aliases_rowid = len(key) == 1 and columns[0].type.upper() == "INTEGER"
+    suffix = " WITHOUT ROWID" if aliases_rowid and not file.rowid_key else ""
+    return f"CREATE TABLE {quote(file.name)} ({', '.join(parts)}){suffix}"
+
+
+def _column(column: ColumnDefinition) -> str:
+    default = "" if column.default is None else f"DEFAULT {_literal(column.default)}"
+    return " ".join(filter(None, [quote(column.name), column.type, "NOT NULL" * column.not_null, default]))
+
+
+def _literal(value: Any) -> str:
+    if isinstance(value, bytes):
+        return f"x'{value.hex()}'"
+    if isinstance(value, str):
+        return f"(CAST(x'{value.encode().hex()}' AS TEXT))" if "\0" in value else "'" + value.replace("'", "''") + "'"
+    return repr(value + 0)
+
+
+def _names(names: Iterable[str]) -> str:
+    return ", ".join(map(quote, names))

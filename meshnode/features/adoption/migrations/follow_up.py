@@ -1,0 +1,75 @@
+"""The work that other members' migrations cause: rows that may stop waiting, and edits that a migration overwrote."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.migrations.provenance import Provenance
+from meshnode.features.adoption.migrations.versions import Order
+from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.model.conflict import Side, Status
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.adopted_files import FileState
+
+_PAGE: Final = 1024
+_REASON: Final = "one of the values came from a migration"
+
+
+def retry_waiting(workspace: Workspace, state: FileState) -> bool:
+    """Queue the rows that waited for a migration again, if a member has published news. Return whether one has."""
+    tx, generation = workspace.tx, workspace.mesh.generation
+    if generation == state.schema_generation:
+        return False
+    for table_no in state.waiting:
+        pending_rows.add_table(tx, table_no)
+    pending_rows.add(tx, file_conflicts.active_rows(tx))
+    workspace.requeue(Queue.WAITING)
+    state.schema_generation, state.waiting = generation, []
+    return True
+
+
+def restore_edits(workspace: Workspace, state: FileState) -> None:
+    """End the conflicts between a migration's value and another, writing this device's edit again where it lost."""
+    tx = workspace.tx
+    if not any(table.fillers or table.rewritten_by for table in workspace.mesh.tables.values()):
+        return
+    while may_write(workspace.context) and (page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE)):
+        state.seen_conflict = page[-1].change
+        ours = (each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN)
+        changes = [change for each in ours for change in _end(workspace, each)]
+        write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
+
+
+def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
+    table, column = workspace.tables[conflict.table_no], conflict.column
+    provenance, stored = workspace.provenance(table), store_rows.load(workspace.tx, table, conflict.key_bytes)
+    ours, theirs = (_is_generated(provenance, column, side) for side in (conflict.ours, conflict.theirs))
+    if stored is None or not (ours or theirs):
+        return []
+    changes: list[LocalChange] = []
+    if conflict.theirs.rank < conflict.ours.rank:
+        if ours and not theirs:
+            return []  # the other device restores its edit
+    elif theirs and not ours:
+        if (stored.latest if column is None else stored.state.columns.get(column)) != conflict.theirs.rank:
+            return []
+        if column is not None and provenance.order(conflict.ours.rank) is Order.OLDER:
+            return []  # the value is in an old format, and the file's migration has decided about it
+        if column is None and conflict.ours.is_write:
+            return []
+        value: Any = conflict.ours.value
+        changes = [table.change(stored.values, None if column is None else {column: value})]
+    if ours and theirs and not provenance.fillers(column or ""):
+        return []  # two rewrites differ if one of them started from an edit that the other never saw
+    conflict_store.resolve(workspace.tx, conflict.id, _REASON)
+    return changes
+
+
+def _is_generated(provenance: Provenance, column: str | None, side: Side) -> bool:
+    cells: Any = side.value if column is None else {column: side.value}
+    return side.kept and bool(cells) and all(provenance.is_generated(k, side.rank, v) for k, v in cells.items())

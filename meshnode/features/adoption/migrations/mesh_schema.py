@@ -1,0 +1,79 @@
+"""What the members have published about their tables and files. Importing this does not load the engine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from meshnode.features.adoption.migrations.versions import Period, Version, Versions
+from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
+from meshnode.model.schema_records import FileTable, TableDefinition
+from meshnode.model.tokens import plain_name
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Queryable
+
+
+class MeshTable:
+    """The members' definitions of one replicated table."""
+
+    def __init__(self, versions: Versions) -> None:
+        self.by_site: dict[bytes, TableDefinition] = {}
+        self.fillers: dict[str, dict[bytes, Any]] = {}  # by column and site
+        self.rewritten_by: dict[str, set[Version]] = {}  # by column
+        self._versions = versions
+
+    def add(self, site: bytes, definition: TableDefinition) -> None:
+        self.by_site[site] = definition
+        for column in definition.columns:
+            if column.filler is not None:
+                self.fillers.setdefault(column.name, {})[site] = column.filler
+            for version in filter(None, map(self._versions.by_id.get, column.rewritten_by)):
+                self.rewritten_by.setdefault(column.name, set()).add(version)
+
+    @property
+    def is_from_file(self) -> bool:
+        """Whether an application created the table, rather than `table add`."""
+        return any(each.file is not None for each in self.by_site.values())
+
+    def in_files(self) -> Iterator[tuple[bytes, TableDefinition, FileTable]]:
+        """Yield the members whose adopted files have the table now."""
+        return ((site, each, each.file) for site, each in self.by_site.items() if each.file and not each.removed)
+
+    def period(self, rank: Rank) -> Period | None:
+        """Return the period in which an event was written, or None if it is unknown."""
+        site = split_clock(rank)[2]
+        file = self._file_of(site)
+        return None if file is None else self._versions.period(site, file, hlc_of_rank(rank))
+
+    def version_at(self, site: bytes) -> Version | None:
+        """Return the present version of the file in which a member has the table, or None if it is unknown."""
+        file = self._file_of(site)
+        period = None if file is None else self._versions.latest(site, file)
+        return period and period.version
+
+    def _file_of(self, site: bytes) -> int | None:
+        definition = self.by_site.get(site)
+        return None if definition is None or definition.file is None else definition.file.file
+
+
+class MeshSchema:
+    """A snapshot of all schema records."""
+
+    def __init__(self, tx: Queryable) -> None:
+        self.generation = schema_records.generation(tx)
+        self.versions = Versions(schema_records.version_changes(tx))
+        self.tables: dict[tuple[str, str], MeshTable] = {}  # by schema and replicated name
+        self._renamed: dict[str, dict[str, str]] = {}
+        for site, definition in schema_records.definitions(tx):
+            schema, name, file = definition.schema, plain_name(definition.table), definition.file
+            self.tables.setdefault((schema, definition.table), MeshTable(self.versions)).add(site, definition)
+            if file is not None and not definition.removed and file.name not in (name, f"{schema}.{name}"):
+                self._renamed.setdefault(schema, {})[file.name] = name
+
+    def table(self, schema: str, name: str) -> MeshTable:
+        """Return a table's definitions, of which there may be none."""
+        return self.tables.get((schema, name)) or MeshTable(self.versions)
+
+    def renamed(self, schema: str) -> dict[str, str]:
+        """Return the replicated names of the tables that some member's application has renamed, by their new names."""
+        return self._renamed.get(schema, {})

@@ -1,0 +1,47 @@
+"""Say which devices have another version of an adopted file. Importing this does not load the engine."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshnode.engine.members.membership import load_membership
+from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
+from meshnode.features.adoption.migrations.versions import Order, Version
+from meshnode.model.site import short_text
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.adopted_files import AdoptedFile
+
+_ESCAPE: Final = "if the versions are compatible, run `meshnode adopt` again with `--no-version-check`"
+_TEXTS: Final = {
+    Order.NEWER: "{device} has version {theirs} and this file has {ours}: its changes wait until the application is "
+    "upgraded on this device",
+    Order.OLDER: "{device} has version {theirs} and this file has {ours}: changes from here wait until the application "
+    "is upgraded there",
+    Order.UNORDERED: "{device} has version {theirs} and this file has {ours}, and neither is known to follow the "
+    "other: changes wait until both devices have the same version; " + _ESCAPE,
+}
+
+
+def version_differences(tx: Tx, file: AdoptedFile) -> list[str]:
+    """Return a sentence for each member whose changes wait here, or for which this file's changes wait."""
+    if file.state.version is None:
+        return []
+    mesh, own, site = MeshSchema(tx), Version.of(file.state.version), meta.read_bytes(tx, meta.SITE)
+    shared = (
+        table for table in mesh.tables.values() if any((s, f.file) == (site, file.no) for s, _, f in table.in_files())
+    )
+    others = {
+        other: version for table in shared for other, _, _ in table.in_files() if (version := table.version_at(other))
+    }
+    orders = {other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _TEXTS}
+    membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)) if orders else None
+    active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
+    texts = [
+        _TEXTS[order].format(device=active[other] or short_text(other), theirs=others[other].label, ours=own.label)
+        for other, order in sorted(orders.items())
+        if other in active and other != site
+    ]
+    if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
+        texts.append(f"some changes were written at a version after {own.label}, and wait for it; {_ESCAPE}")
+    return texts

@@ -1,0 +1,44 @@
+"""Recognize a row that this file's migration inserted as one that another device's migration inserted before."""
+
+from __future__ import annotations
+
+import msgspec
+
+from meshnode.codec.digest import blake3_256
+from meshnode.features.adoption.file.tables import Values
+from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.workspace import Workspace
+
+_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+
+
+class Seeds:
+    """The rows of numbered tables that came with a migration and are not in the file, by their contents."""
+
+    def __init__(self) -> None:
+        self._keys: dict[int, dict[bytes, list[Values]]] = {}
+
+    def take(self, workspace: Workspace, table: BoundTable, values: Values) -> Values | None:
+        """Return the key of a row that equals this one apart from its id, or None. Each is returned once."""
+        if table.no not in self._keys:
+            self._keys[table.no] = _find(workspace, table)
+        keys = self._keys[table.no].get(_digest(table, workspace.in_mesh(table, values)))
+        return keys.pop(0) if keys else None
+
+
+def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
+    found: dict[bytes, list[Values]] = {}
+    for (key,) in workspace.tx.execute(
+        "SELECT key FROM meshnode_rows AS r WHERE table_no = ?"
+        " AND NOT EXISTS (SELECT 1 FROM meshnode_base WHERE table_no = r.table_no AND key = r.key)",
+        (table.no,),
+    ).fetchall():
+        stored = store_rows.load(workspace.tx, table, key)
+        if stored is not None and stored.whole and workspace.provenance(table).came_with_migration(stored.latest):
+            found.setdefault(_digest(table, stored.values), []).append({k: stored.values[k] for k in table.key_names})
+    return found
+
+
+def _digest(table: BoundTable, values: Values) -> bytes:
+    return blake3_256(_encode([values.get(name) for name in table.app.columns]))

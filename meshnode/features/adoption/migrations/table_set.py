@@ -1,0 +1,179 @@
+"""Keep the list of a file's synced tables up to date as the application adds, renames and drops tables."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.delivery.policy import set_class
+from meshnode.features.adoption.file import app_file, ledgers, schema, setup
+from meshnode.features.adoption.file.setup import Catalog
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.migrations import announce
+from meshnode.features.adoption.migrations.columns import SAMPLE_ROWS
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.sync.bindings import Scan
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.policy import TableClass
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
+
+NOT_ADOPTED: Final = "it is not adopted; `meshnode adopt` adds it"
+_SCRATCH: Final = re.compile("new__|_alembic_tmp_|_knex_temp_")  # the copies that tools make to rebuild a table
+
+
+def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) -> dict[str, str]:
+    """Update the file's options to its present tables. Return why each table outside them stays local."""
+    options = session.options
+    names = {name for name in schema.application_tables(db) if isinstance(name, str)}
+    local = {name: _reason(options, name) for name in sorted(names.difference(options.tables))}
+    unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not _SCRATCH.match(name)]
+    new, unfit = schema.describe(db, unknown, {})
+    renames = _find_renames(session, db, catalog, new, names)
+
+    def job(workspace: Workspace, state: FileState) -> dict[str, str]:
+        file = session.read_file(workspace.tx)
+        after, refused = _rename(workspace, file.options, renames), dict[str, str]()
+        if after.whole:
+            added = [table for table in new if table.name not in renames.values()]
+            after, refused = _adopt(workspace, state, after, added, names)
+        if after != file.options:
+            adopted_files.save(workspace.tx, file.path, after, state)
+        return refused
+
+    local.update(session.update(job) if new or not names.issuperset(options.tables) else {})
+    return {name: reason for name, reason in {**local, **unfit}.items() if name not in session.options.tables}
+
+
+def follow_renames_elsewhere(workspace: Workspace, state: FileState, file: AdoptedFile) -> None:
+    """Match a table with its replicated table if it was adopted as new, and turns out to be a renamed one."""
+    context, tx, options = workspace.context, workspace.tx, file.options
+    for name, replicated in workspace.mesh.renamed(options.schema).items():
+        bound = {each.name: no for no, each in workspace.bindings.items()}
+        in_use = replicated in options.tables or replicated in options.renamed.values()
+        if name not in bound or name not in options.tables or name in options.renamed or in_use:
+            continue
+        if replicated in bound:
+            bindings.unbind(context, tx, bound[replicated], unregister=False)
+        if all(each.scan is not Scan.MATCH for each in workspace.bindings.values()):
+            state.existing = Existing.ASK
+        state.awaits_peer = True
+        announce.announce_removal(context, tx, bound[name])
+        bindings.set_scan(tx, file.no, Scan.MATCH, only=bound[name])
+        options = replace(options, renamed={**options.renamed, name: replicated})
+        adopted_files.save(tx, file.path, options, state)
+
+
+def include_added_tables(workspace: Workspace, options: FileOptions, present: Collection[str]) -> FileOptions:
+    """Make the primary file show the tables of `table add`. `present` has the folded names that the file uses."""
+    context, files = workspace.context, adopted_files.read_all(workspace.tx)
+    taken = {name for each in files if each.options.schema == "main" for name in each.options.tables}
+    added = [
+        each.name
+        for each in context.tables.registered(workspace.tx)
+        if each.no not in context.adopted and each.schema == "main" and each.name == each.text
+        if each.name not in taken and each.name not in options.excluded and not ledgers.is_tool_table(each.name)
+        if not workspace.mesh.table(each.schema, each.name).is_from_file
+    ]
+    return replace(
+        options,
+        tables=[*options.tables, *added],
+        own_numbers=[*options.own_numbers, *added],
+        created=[*options.created, *(name for name in added if fold(name) not in present)],
+    )
+
+
+def _reason(options: FileOptions, name: str) -> str:
+    if name in options.excluded:
+        return schema.NOT_CHOSEN
+    return schema.LEDGER if ledgers.is_tool_table(name) else NOT_ADOPTED
+
+
+def _find_renames(
+    session: Session, db: sqlite3.Connection, catalog: Catalog, new: Sequence[AppTable], names: Collection[str]
+) -> dict[str, str]:
+    """Return the new name of each synced table that has one."""
+    options, renames = session.options, dict[str, str]()
+    elsewhere = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
+
+    def has_rows_of(table: AppTable, table_no: int) -> bool:
+        rows = [base.view for _, base in session.run(lambda each: base_rows.page(each.tx, table_no, b"", SAMPLE_ROWS))]
+        found = (app_file.read_row(db, table, table.key_of(row)) for row in rows)
+        return any(
+            each is not None and len(each) > 1 and all(each[name] == row.get(name) for name in table.names)
+            for each, row in zip(found, rows, strict=True)
+        )
+
+    for table in new:
+        for no, binding in session.bindings.items():
+            old, replicated = binding.name, options.renamed.get(binding.name, binding.name)
+            if old in renames or old == table.name or old in options.created:
+                continue
+            is_gone = old not in names and binding.key == list(table.key_names)
+            if elsewhere.get(table.name) == replicated or (
+                is_gone
+                and (table.name == replicated or setup.has_triggers_of(catalog, old, table) or has_rows_of(table, no))
+            ):
+                renames[old] = table.name
+                break
+    return renames
+
+
+def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, str]) -> FileOptions:
+    """Bind the renamed tables to the replicated tables that they had before."""
+
+    def now(name: str) -> str:
+        return renames.get(name, name)
+
+    for no, binding in bindings.read_bindings(workspace.tx, workspace.file_no).items():
+        if binding.name in renames:
+            bindings.save(workspace.tx, no, workspace.file_no, replace(binding, name=now(binding.name)))
+    replicated = {**{old: old for old in renames}, **options.renamed}
+    return replace(
+        options,
+        tables=list(dict.fromkeys([*map(now, options.tables), *renames.values()])),
+        own_numbers=[*map(now, options.own_numbers)],
+        renamed={now(name): each for name, each in replicated.items() if now(name) != each},
+        references={
+            f"{now(table)}.{column}": now(parent)
+            for (table, _, column), parent in ((k.rpartition("."), v) for k, v in options.references.items())
+        },
+    )
+
+
+def _adopt(
+    workspace: Workspace, state: FileState, options: FileOptions, tables: Sequence[AppTable], names: Collection[str]
+) -> tuple[FileOptions, dict[str, str]]:
+    """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local."""
+    context, tx, refused = workspace.context, workspace.tx, {}
+    options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
+    if tables and (gone := [name for name in options.excluded if name not in names and name in state.local]):
+        reason = f"it may be {gone[0]!r}, which was left out, under a new name; `meshnode adopt --table` adds it"
+        excluded = [*options.excluded, *(table.name for table in tables)]
+        return replace(options, excluded=excluded), {table.name: reason for table in tables}
+    bound = bindings.read_bindings(tx, workspace.file_no)
+    elsewhere = workspace.mesh.renamed(options.schema)
+    for table in tables:
+        wanted = replace(options, tables=[*options.tables, table.name])
+        if not any(each.name == table.name for each in bound.values()):
+            wanted = bindings.with_new_table(wanted, table.name, elsewhere, own_numbers=options.own_numbers_in_all)
+            entry = bindings.choose_entry(context, tx, wanted, table)
+            if entry.no in bound:
+                refused[table.name] = f"its name still identifies the table that is now {bound[entry.no].name!r}"
+                continue
+            if clash := bindings.clash(context, tx, workspace.file_no, wanted, table):
+                refused[table.name] = clash
+                continue
+            if options.table_class is not None and entry.table_class is TableClass.SHARED:
+                set_class(context, tx, entry, options.table_class)
+            if not any(each.scan is Scan.MATCH for each in bound.values()) and state.existing is Existing.COPY:
+                # Its rows come from the migration, so they are dated before any edit that other devices made to them.
+                state.existing, state.modified_ms = Existing.MERGE, 1
+        options = wanted
+    return options, refused

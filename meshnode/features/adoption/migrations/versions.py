@@ -1,0 +1,116 @@
+"""The order of file versions, and the version at which each event was written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from meshnode.codec.digest import blake3_256
+from meshnode.model.hlc import Hlc
+from meshnode.model.schema_records import FileVersion, Published, VersionChange
+
+_ID_BYTES: Final = 8
+
+
+class Order(Enum):
+    """How one version relates to another."""
+
+    OLDER = auto()
+    SAME = auto()
+    NEWER = auto()
+    UNORDERED = auto()
+    UNKNOWN = auto()  # one of them has no version: it is a released node, has no file, or has the check turned off
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether the first version may have a migration that the second lacks."""
+        return self in (Order.NEWER, Order.UNORDERED)
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A file version, in a form that is quick to compare."""
+
+    id: bytes
+    number: int = field(compare=False)
+    steps: frozenset[bytes] = field(compare=False)
+    label: str = field(compare=False)
+
+    @classmethod
+    def of(cls, version: FileVersion) -> Version:
+        digest = blake3_256(version.number.to_bytes(8, "big", signed=True) + b"".join(version.steps))
+        return cls(digest[:_ID_BYTES], version.number, frozenset(version.steps), version.label)
+
+    def is_within(self, other: Version) -> bool:
+        """Return whether the other version lists every migration that this one does."""
+        return self.number <= other.number and self.steps <= other.steps
+
+
+def version_of(version: FileVersion | None) -> Version | None:
+    """Convert a version that may be unknown."""
+    return None if version is None else Version.of(version)
+
+
+class Period(NamedTuple):
+    """The events that one file produced at one version."""
+
+    version: Version | None
+    change: VersionChange
+
+    def starts_with(self, hlc: Hlc) -> bool:
+        """Return whether an event was captured together with the migration."""
+        return self.change.migrated and hlc.physical <= self.change.until_ms
+
+
+class Versions:
+    """The version history of every member's files."""
+
+    def __init__(self, changes: Iterable[Published[VersionChange]]) -> None:
+        self.by_id: dict[bytes, Version] = {}
+        self.count = 0
+        self._periods: dict[tuple[bytes, int], list[Period]] = {}
+        for site, change in changes:
+            version = version_of(change.version)
+            if version is not None:
+                self.by_id[version.id] = version
+            self._periods.setdefault((site, change.file), []).append(Period(version, change))
+            self.count += 1
+        # Alembic keeps only the latest revision, so its order is known only from the migrations that members ran.
+        self._upgrades: list[tuple[Version, Version]] = []
+        self._orders: dict[tuple[Version, Version], Order] = {}
+        steps = (pair for periods in self._periods.values() for pair in pairwise(periods))
+        for (old, _), (new, change) in sorted(steps, key=lambda pair: pair[1].change.issued):
+            if old and new and change.migrated and not (self._leads_to(old, new) or self._leads_to(new, old)):
+                self._upgrades.append((old, new))
+
+    def period(self, site: bytes, file: int, hlc: Hlc) -> Period | None:
+        """Return the period of an event, or None if its author has published none."""
+        return next((each for each in reversed(self._periods.get((site, file), ())) if each.change.after < hlc), None)
+
+    def latest(self, site: bytes, file: int) -> Period | None:
+        """Return a file's current period, or None if its owner has published none."""
+        return self._periods.get((site, file), [None])[-1]
+
+    def compare(self, one: Version | None, other: Version | None) -> Order:
+        """Return how the first version relates to the second."""
+        if one is None or other is None:
+            return Order.UNKNOWN
+        if one == other:
+            return Order.SAME
+        if (one, other) not in self._orders:
+            older, newer = self._leads_to(one, other), self._leads_to(other, one)
+            self._orders[one, other] = Order.UNORDERED if older == newer else Order.OLDER if older else Order.NEWER
+        return self._orders[one, other]
+
+    def _leads_to(self, start: Version, end: Version) -> bool:
+        seen, todo = {start}, [start]
+        while todo:
+            if (version := todo.pop()).is_within(end):
+                return True
+            reached = {new for old, new in self._upgrades if version.is_within(old)} - seen
+            seen |= reached
+            todo += reached
+        return False

@@ -1,0 +1,243 @@
+"""Devices run the same data migration at different times, and keep writing in between."""
+
+from unittest.mock import patch
+
+import pytest
+from support.working_copies import adopted, agreed, devices, open_conflicts, sync
+
+from meshnode.features.adoption import status
+from meshnode.features.adoption.migrations import report
+from meshnode.model.conflict import Status
+
+KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
+CENTS = "UPDATE t SET price = price * 100"
+PRICES = "SELECT price FROM t ORDER BY id"
+LEDGERS = {
+    "user_version": ("", "PRAGMA user_version = {}"),
+    "django": (
+        "CREATE TABLE django_migrations (id INTEGER PRIMARY KEY, app, name, applied)",
+        "INSERT INTO django_migrations (app, name, applied) VALUES ('shop', '000{}', random())",
+    ),
+    "alembic": (
+        "CREATE TABLE alembic_version (version_num PRIMARY KEY); INSERT INTO alembic_version VALUES ('zz')",
+        "UPDATE alembic_version SET version_num = 'r{}'",
+    ),
+}
+
+
+def shop(folder, key="TEXT", ledger="user_version", count=2, **request):
+    schema = f"CREATE TABLE t (id {key} PRIMARY KEY, price, title); {LEDGERS[ledger][0]}"
+    return adopted(folder, schema, "INSERT INTO t VALUES (1, 5, 'one'), (2, 6, 'two')", count, **request)
+
+
+def migrate(device, sql, version=1, ledger="user_version", *, stopped=False, then=""):
+    """Run a migration, and `then` before the node has seen it."""
+    if not stopped:
+        device.settle()
+    device.time.now_ms += 60_000
+    device.do(f"BEGIN; {sql}; {LEDGERS[ledger][1].format(version)}; COMMIT", foreign_keys=False)
+    device.do(then)
+    if stopped:
+        device.restart()
+    device.settle()
+
+
+def reports(device):
+    with patch.object(
+        report, "load_membership", lambda *_: device.bench.engine.context.membership
+    ):  # it has no records
+        return device.bench.read(lambda tx: status.file_views(tx, device.path.parent))[0].versions
+
+
+@KEYS
+@pytest.mark.parametrize("ledger", LEDGERS)
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_data_migration_counts_once(key, ledger, stopped, tmp_path):
+    a, b = shop(tmp_path, key, ledger)
+    migrate(a, CENTS, ledger=ledger, stopped=stopped)
+    sync(a, b)
+    assert b.query(PRICES) == [(5,), (6,)]
+    assert "its changes wait until the application is upgraded on this device" in reports(b)[0]
+    assert "is upgraded there" in reports(a)[0]
+    migrate(b, CENTS, ledger=ledger, stopped=stopped)
+    assert agreed([a, b], PRICES) == [(500,), (600,)]
+    assert (b.signed(), open_conflicts(a, b), reports(a), reports(b)) == ([], [], [], [])
+
+
+def test_later_writes_wait_and_then_appear(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    a.do("UPDATE t SET price = 900 WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (3, 300, 'three')")
+    sync(a, b)
+    b.restart()
+    assert (b.settle(), b.query(PRICES)) == ("", [(5,), (6,)])
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(900,), (300,)]
+    assert open_conflicts(a, b) == []
+
+
+def test_the_old_version_keeps_sending_what_the_migration_did_not_touch(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    sync(a, b)
+    b.do("UPDATE t SET title = 'typed' WHERE id = 1; INSERT INTO t VALUES (3, 7, 'three')")
+    sync(a, b)
+    assert a.query("SELECT title FROM t ORDER BY id") == [("typed",), ("two",), ("three",)]
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(500,), (600,), (700,)]
+
+
+@KEYS
+@pytest.mark.parametrize("when", ["before", "after, offline", "after, online"])
+def test_an_edit_from_the_old_version_is_a_conflict_until_its_author_has_migrated(key, when, tmp_path):
+    a, b = shop(tmp_path, key)
+    edit = "UPDATE t SET price = 7 WHERE id = 1"
+    if when == "before":
+        b.do(edit)
+        b.settle()
+    migrate(a, CENTS)
+    if when == "after, online":
+        sync(a, b)
+    if when != "before":
+        b.do(edit)
+    sync(a, b)
+    assert (a.query(PRICES), b.query(PRICES)) == ([(500,), (600,)], [(7,), (6,)])
+    assert open_conflicts(a)
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(700,), (600,)]
+    assert open_conflicts(a, b) == []
+
+
+def test_an_old_edit_appears_once_its_author_has_migrated_without_changing_it(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    b.do("UPDATE t SET price = 0 WHERE id = 1")
+    sync(a, b)
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(0,), (600,)]
+    assert a.conflicts() == []
+
+
+@pytest.mark.parametrize(("first", "price"), [(True, 7), (False, 500)])
+def test_the_user_can_decide_about_an_old_edit(first, price, tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    b.do("UPDATE t SET price = 7 WHERE id = 1")
+    sync(a, b)
+    a.resolve(a.conflicts()[0], first=first)
+    assert (a.query(PRICES), a.conflicts()) == ([(price,), (600,)], [])
+
+
+def test_a_value_typed_while_the_node_was_stopped_is_signed_or_kept(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    sync(a, b)
+    migrate(b, CENTS, stopped=True, then="UPDATE t SET price = 123, title = 'typed' WHERE id = 1")
+    assert agreed([a, b], "SELECT price, title FROM t WHERE id = 1") == [(500, "typed")]
+    assert [(each.detail.first.value, each.status) for each in b.conflicts()] == [(123, Status.OPEN)]
+
+
+def test_a_migration_made_offline_does_not_overwrite_an_edit_or_a_delete(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    a.do("UPDATE t SET price = 900 WHERE id = 1; DELETE FROM t WHERE id = 2")
+    a.settle()
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(900,)]
+    assert open_conflicts(a, b) == []
+
+
+@pytest.mark.parametrize("ledger", LEDGERS)
+def test_three_devices_pass_through_three_versions(ledger, tmp_path):
+    a, b, c = members = shop(tmp_path, "INTEGER", ledger, count=3)
+    migrate(a, CENTS, 1, ledger)
+    migrate(a, "UPDATE t SET price = price + 1", 2, ledger)
+    sync(*members)
+    migrate(b, CENTS, 1, ledger)
+    b.do("UPDATE t SET price = 800 WHERE id = 2")
+    sync(*members)
+    assert [each.query(PRICES) for each in members] == [[(501,), (601,)], [(500,), (800,)], [(5,), (6,)]]
+    migrate(b, "UPDATE t SET price = price + 1", 2, ledger)
+    sync(*members)
+    migrate(c, f"{CENTS}; {LEDGERS[ledger][1].format(1)}; UPDATE t SET price = price + 1", 2, ledger)
+    assert agreed(members, PRICES) == [(501,), (801,)]
+
+
+def test_a_migration_that_records_its_version_a_moment_later_counts_once(tmp_path):
+    a, b = shop(tmp_path)
+    a.time.now_ms += 60_000
+    for statement in (CENTS, "PRAGMA user_version = 1"):
+        a.do(statement)
+        sync(a, b)
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(500,), (600,)]
+
+
+def test_a_migration_may_change_a_type_or_write_null(tmp_path):
+    a, b = adopted(
+        tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, price TEXT, title)", "INSERT INTO t VALUES (1, 5, 'x')"
+    )
+    rebuild = (
+        "CREATE TABLE n (id TEXT PRIMARY KEY, price INTEGER, title); INSERT INTO n SELECT id, price * 100, NULL FROM t;"
+        "DROP TABLE t; ALTER TABLE n RENAME TO t"
+    )
+    for device in (a, b):
+        migrate(device, rebuild)
+        sync(a, b)
+    assert (agreed([a, b], "SELECT price, title FROM t"), open_conflicts(a, b)) == ([(500, None)], [])
+
+
+@KEYS
+def test_a_row_that_a_migration_inserts_exists_once(key, tmp_path):
+    a, b = shop(tmp_path, key)
+    seed = f"INSERT INTO t VALUES ({'NULL' if key == 'INTEGER' else 9}, 0, 'seed')"
+    for device in (a, b):
+        migrate(device, seed)
+        sync(a, b)
+    assert [row[2] for row in agreed([a, b], "SELECT * FROM t ORDER BY id")] == ["one", "two", "seed"]
+
+
+def test_a_migration_that_empties_and_refills_a_table_keeps_its_rows(tmp_path):
+    a, b = shop(tmp_path, "INTEGER")
+    refill = "CREATE TEMP TABLE x AS SELECT * FROM t; DELETE FROM t; INSERT INTO t SELECT id, price * 100, title FROM x"
+    for device in (a, b):
+        migrate(device, refill)
+        sync(a, b)
+    assert (agreed([a, b], PRICES), open_conflicts(a, b)) == ([(500,), (600,)], [])
+
+
+def test_a_backup_from_before_the_migration_undoes_nothing(tmp_path):
+    a, b = shop(tmp_path)
+    backup = b.back_up()
+    for device in (a, b):
+        migrate(device, CENTS)
+    a.do("UPDATE t SET price = 900 WHERE id = 1")
+    sync(a, b)
+    b.put_back(backup)
+    sync(a, b)
+    assert (a.query(PRICES), b.query(PRICES)) == ([(900,), (600,)], [(5,), (6,)])
+    migrate(b, CENTS)
+    assert agreed([a, b], PRICES) == [(900,), (600,)]
+
+
+def test_versions_that_cannot_be_ordered_are_reported_and_can_be_ignored(tmp_path):
+    a, b = shop(tmp_path, ledger="alembic")
+    migrate(a, "SELECT 1", 1, "alembic")
+    migrate(b, "SELECT 1", 2, "alembic")
+    a.do("UPDATE t SET price = 9")
+    sync(a, b)
+    assert b.query(PRICES) == [(5,), (6,)]
+    assert "version r1 and this file has r2, and neither is known to follow the other" in reports(b)[0]
+    b.adopt(check_versions=False)
+    assert (agreed([a, b], PRICES), reports(a), reports(b)) == ([(9,), (9,)], [], [])
+
+
+@pytest.mark.parametrize(("table", "is_ledger"), [("app_migrations", True), ("page_versions", False)])
+def test_an_excluded_table_is_a_ledger_only_if_it_is_named_like_one(table, is_ledger, tmp_path):
+    a, b = devices(tmp_path)
+    for device in (a, b):
+        device.do(f"CREATE TABLE t (id TEXT PRIMARY KEY); CREATE TABLE {table} (name PRIMARY KEY)")
+        device.adopt(local=[table])
+    a.do(f"INSERT INTO {table} VALUES ('first'); INSERT INTO t VALUES ('x')")
+    sync(a, b)
+    assert (b.query("SELECT * FROM t") == []) == is_ledger
