@@ -427,6 +427,7 @@ async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Pat
             in_home = await diagnose_offline(homes[0], ["node", "port"])
             assert of(in_home, "node")[0] == "pass"
             assert "an embedded Node" in of(in_home, "node")[1]
+            await a.set_config({"auto_create_tables": False})
             await b.add_table("plans", KEY, COLUMNS)
             await b.put("plans", {"id": "p1"}, {"done": 1})
 

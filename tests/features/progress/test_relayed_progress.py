@@ -179,6 +179,7 @@ async def test_tables_that_a_member_declines_or_lacks_are_not_waited_for(devices
         await c.classify(table, "private")
         await write(c, 2, table=table)
     await c.set_policy("scope", ["*.*", "!main.unwanted"])
+    await c.set_config({"auto_create_tables": False})
     await carry(a, b, c, b, a)
 
     assert (await a.wait(timeout_s=0)).complete
