@@ -187,6 +187,11 @@ async def test_configuration(desk):
     assert "replay_budget_days = 30" in (desk.home / "config.toml").read_text(encoding="utf-8")
 
 
+async def test_tables(desk):
+    await desk.run("meshnode", "init")
+    assert "heading" in await desk.console("".join(blocks("docs/tables.md", "console")))
+
+
 async def test_diagnosing_a_blocked_port(desk):
     (block,) = blocks("docs/troubleshooting.md", "console")
     discover, doctor = (line.split()[1:] for line in block.splitlines())

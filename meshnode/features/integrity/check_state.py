@@ -22,7 +22,7 @@ from meshnode.store.log import changes, epochs, schema_records
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import adopted_files, catalog, origins, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes
 
 UNREADABLE: Final = (
     *(CorruptStateError, CodecError, EnvelopeError, msgspec.DecodeError, struct.error),
@@ -91,6 +91,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
             meta.read_counter(tx, name)
     for entry in TableNumbers().known(tx):
         shapes.read(tx, entry.no or 0)
+        renames.read(tx, entry.no)
     adopted_files.read_all(tx)
     origins.read(tx)
     for (site_no,) in tx.execute("SELECT DISTINCT site_no FROM meshnode_bundles").fetchall():

@@ -17,7 +17,7 @@ from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records, load_membership
-from meshnode.errors import StoreError
+from meshnode.errors import CorruptStateError, StoreError
 from meshnode.features.integrity import salvage_adopted
 from meshnode.features.integrity.check_conflicts import is_intact
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
@@ -37,7 +37,7 @@ from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.store.tables import adopted_files, catalog, origins, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes
 from meshnode.store.tables.manifest import Manifest
 
 # The values of `meshnode_meta` that are carried over, each with the reader that validates it.
@@ -143,6 +143,7 @@ class Rebuilder:
     def _restore_settings(self, tx: Tx) -> None:
         for table in ("meshnode_tables", "meshnode_forgotten", "meshnode_addresses", "meshnode_adopted"):
             self._copy_settings(tx, table)
+        self._restore_unreadable_renames(tx)
         tx.execute(
             "DELETE FROM meshnode_adopted WHERE table_no NOT IN (SELECT no FROM meshnode_tables WHERE registered)"
         )
@@ -155,6 +156,15 @@ class Rebuilder:
                 "the encryption setting, so the new database is not encrypted: to encrypt it, run "
                 "`meshnode identity export FILE` and `meshnode identity import FILE --encrypt` before syncing"
             )
+
+    def _restore_unreadable_renames(self, tx: Tx) -> None:
+        """Take a table's renames from the manifest if its own are garbled. The members' definitions have them too."""
+        saved = {row["no"]: row.get("renames") for row in self._manifest.rows.get("meshnode_tables", ())}
+        for (number,) in tx.execute("SELECT no FROM meshnode_tables").fetchall():
+            try:
+                renames.read(tx, number)
+            except CorruptStateError:
+                tx.execute("UPDATE meshnode_tables SET renames = ? WHERE no = ?", (saved.get(number), number))
 
     def _restore_records(self, context: Context, tx: Tx) -> None:
         stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))

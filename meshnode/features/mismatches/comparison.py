@@ -51,7 +51,7 @@ class Reporter:
         )
 
     def command(self, action: str, *arguments: str) -> str:
-        """Format a `meshnode table` command. Names come from peers, so they are quoted for the shell."""
+        """Format a `meshnode table` command for this device, quoting the names because peers choose them."""
         return f"`meshnode table {action} {shlex.join([self.table, *arguments])}`"
 
 
@@ -156,7 +156,7 @@ def _other_name(report: Reporter, ours: ColumnDefinition, theirs: ColumnDefiniti
     if ours_is_later and theirs_is_later:
         advice = "rename the column to a name that it has never had"
     elif ours_is_later:
-        advice = f"run {report.command('alter', '--rename-column', f'{theirs.name}={ours.name}')} on {report.device}"
+        advice = f"rename the column to {quoted(ours.name)} on {report.device}"
     else:
         advice = f"run {report.command('alter', '--rename-column', f'{ours.name}={theirs.name}')} on {HERE}"
         advice += "" if theirs_is_later else f", or rename the column on {report.device}"
@@ -172,7 +172,8 @@ def _one_sided(
     merged = next((other for other in others if _is_renamed(column, other)), None)
     if merged is None:
         message = f"{has} has column {quoted(column.name)} and {lacks} does not"
-        advice = f"run {report.command('alter', '--add-column', f'{column.name}:{column.type}')} on {lacks}"
+        command = report.command("alter", "--add-column", f"{column.name}:{column.type}")
+        advice = f"add the column on {lacks}" if is_here else f"run {command} on {HERE}"
         return report.mismatch("column", message, advice, column=column.name, here=here, there=there)
     message = f"{quoted(column.name)} and {quoted(merged.name)} are two columns on {has} and one column on {lacks}"
     advice = f"on {has}, drop {quoted(column.name)} in SQL; its values then merge into {quoted(merged.name)}"

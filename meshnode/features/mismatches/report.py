@@ -124,7 +124,7 @@ def _one_sided(
     has, lacks = (HERE, report.device) if is_here else (report.device, HERE)
     if absent is not None:
         message = f"{lacks} has removed it, and {has} still has it"
-        advice = f"run {report.command('add')} on {lacks}, or {report.command('remove')} on {has}"
+        advice = f"add the table again on {lacks}, or remove it on {has} too"
     else:
         message = f"{has} has it and {lacks} does not" + (", or keeps it private" if is_here else "")
         advice = f"add the table on {lacks}, or leave it out of that device's `scope`"

@@ -327,3 +327,21 @@ def test_a_rescued_database_survives_a_kill_before_it_is_relinked(home, db):
         assert rescue_unlinked(database)
     done(home, "check", "--repair")
     assert precious(home) == before
+
+
+@pytest.mark.parametrize("damage", ["renames", "page", "lost"])
+def test_a_renamed_column_survives_a_repair(home, db, peer, damage):
+    expected = synced_notes(home)
+    done(home, "table", "alter", TABLE, "--rename-column", "done=finished")
+    values = "SELECT id, finished FROM notes WHERE id < 'n000100' AND finished IS NOT NULL ORDER BY id"
+    before = query(home, values)
+    assert before
+    if damage == "renames":
+        execute(db, "UPDATE meshnode_tables SET renames = x'c1' WHERE name = 'notes'")
+    elif damage == "page":
+        overwrite(db, pages_of(db, "notes", "leaf")[-1])
+    else:
+        db.unlink()
+    done(home, "check", "--repair")
+    sync(home, peer, expected if damage == "lost" else notes(home))
+    assert query(home, values) == before

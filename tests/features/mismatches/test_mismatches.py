@@ -7,10 +7,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support.command import meshnode
 from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, until
 from support.table_mesh import devices, mismatches, run_sql, shows
 
 from meshnode import Node, NotFoundError
+from meshnode.control.web.pages.mesh import attention_of
 
 DIFFERENCES = {  # the table, key and columns on b; the kind; what a and b have
     "typo": (TABLE, KEY, {"titel": "TEXT", "done": "INTEGER"}, "name", "title TEXT", "titel TEXT"),
@@ -115,3 +117,28 @@ async def test_adopted_tables_differ_only_between_files(tmp_path: Path) -> None:
             assert (found.name, found.table, found.column) == (other, TABLE, "due")
             assert found.advice == "upgrade the application on the device that is behind"
         await mismatches(hub)
+
+
+@pytest.mark.slow
+async def test_changes_that_wait_for_a_migration_are_shown(tmp_path: Path) -> None:
+    def migrate(name: str, script: str) -> None:
+        with closing(sqlite3.connect(tmp_path / f"{name}.db", timeout=PATIENCE_S)) as db:
+            db.executescript(f"BEGIN IMMEDIATE; {script}; COMMIT")
+
+    async with devices(tmp_path) as mesh:
+        a, b = await mesh.start("a"), await mesh.start("b")
+        for name, node in (("a", a), ("b", b)):
+            migrate(name, "CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT); PRAGMA user_version = 1")
+            await node.adopt_file(tmp_path / f"{name}.db")
+        await mesh.sync()
+        migrate("a", "PRAGMA user_version = 2")
+        await mesh.sync()
+        migrate("a", "INSERT INTO notes VALUES ('1', 'new')")
+        await mesh.sync()
+        status = await b.status()
+        (line,) = status.files[0].versions
+        assert any(line in each.text for each in attention_of(status))
+        assert any(line in each.found for each in (await b.doctor(["schema"])).findings)
+    for command in (["status"], ["wait", "--timeout", "0"]):
+        result = await meshnode(*command, home=tmp_path / "b")
+        assert (result.code, line in result.out + result.err) == (0, True)

@@ -62,3 +62,20 @@ async def test_table_gets_its_class_back(tmp_path: Path, table_class: str) -> No
             await a.classify("t", "private")
         assert (await a.add_table("t", {}, {})).table_class == table_class
         assert not (await a.show_table("t")).removed
+
+
+async def test_table_can_be_copied_under_a_new_name(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await mesh.start("a"), await mesh.start("b")
+        await a.add_table("old", {"id": "TEXT"}, {"title": "TEXT"})
+        await a.put("old", {"id": "1"}, {"title": "milk"})
+        await mesh.sync()
+        for node in (a, b):
+            await node.remove_table("old")
+        await run_sql(a, "ALTER TABLE old RENAME TO notes")
+        await a.add_table(TABLE, {}, {})
+        late = await mesh.start("late")
+        for node in (a, b, late):
+            await shows(node, {"1": {"title": "milk"}})
+            await mismatches(node)
+            assert [each.table for each in await node.tables()] == [TABLE]

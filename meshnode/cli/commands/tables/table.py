@@ -20,7 +20,7 @@ _COLUMNS = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    actions = parser.add_subparsers(dest="action", metavar="add|list|show|alter|class|remove", required=True)
+    actions = parser.add_subparsers(dest="action", metavar="add|list|class|show|alter|remove", required=True)
 
     def on_table(name: str, description: str) -> argparse.ArgumentParser:
         action = actions.add_parser(name, description=description)
@@ -29,10 +29,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
     _configure_add(on_table("add", "Add a table, creating it if needed. Without --key, it must exist."))
     actions.add_parser("list", description="List the tables registered with the mesh.")
-    on_table("show", "Show a table's definition, and how other devices' definitions differ.")
-    _configure_alter(on_table("alter", "Add or rename columns. A renamed column keeps its values on every device."))
     classing = on_table("class", "Change a table's class. The change applies immediately.")
     classing.add_argument("table_class", metavar="CLASS", help="shared, raw or private")
+    on_table("show", "Show a table's definition, and how other devices' definitions differ.")
+    _configure_alter(on_table("alter", "Add or rename columns. A renamed column keeps its values on every device."))
     on_table("remove", "Stop syncing a table on this device. Its rows are kept, and `table add` brings it back.")
     for each in actions.choices.values():
         add_global_options(each)
