@@ -154,7 +154,7 @@ def test_fish_offers_every_command_and_option(folder: Path) -> None:
 
 PARTIAL = {
     "ta": ["table"],
-    "table ": ["add", "list", "class"],
+    "table ": ["add", "alter", "class", "list", "remove", "show"],
     "table add --cl": ["--class"],
     "table class x ": ["shared", "raw", "private"],
     "table add x --class r": ["raw"],
