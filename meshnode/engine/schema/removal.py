@@ -28,8 +28,8 @@ def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collect
         raise NotFoundError(f"table {entry.text!r} is not registered")
     if entry.no in context.adopted:
         raise RegistrationError(
-            f"table {entry.text!r} belongs to an adopted file: keep it on this device with "
-            "`meshnode adopt FILE --local TABLE`, or stop syncing the file with `meshnode release FILE`"
+            f"table {entry.text!r} belongs to an adopted file: run `meshnode release FILE`, and then "
+            "`meshnode adopt FILE --local TABLE` to sync only the other tables"
         )
     if entry.table_class is not TableClass.PRIVATE:
         publish(context, tx, replace(_last_definition(context, tx, entry, entry.no), removed=True))
