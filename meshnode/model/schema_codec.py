@@ -54,7 +54,7 @@ def is_schema_record(data: bytes) -> bool:
     return cose.content_type_of_untrusted(data, _BODIES) is not None
 
 
-def encode_body(body: SchemaBody) -> bytes:
+def _encode_body(body: SchemaBody) -> bytes:
     """Return the payload for a body. Raises MalformedError if a value has no CBOR encoding."""
     try:
         return cbor.encode(_with_lists(msgspec.to_builtins(body, builtin_types=(bytes,))))
@@ -65,7 +65,7 @@ def encode_body(body: SchemaBody) -> bytes:
 def seal_schema_record(key: SiteKey, mesh_id: bytes, body: SchemaBody) -> SchemaRecord:
     """Sign a body. Raises MalformedError if peers would drop the record."""
     content_type = TABLE if isinstance(body, TableDefinition) else VERSION
-    data = cose.seal(content_type, key.site, encode_body(body), external_aad=mesh_id, sign=key.sign)
+    data = cose.seal(content_type, key.site, _encode_body(body), external_aad=mesh_id, sign=key.sign)
     return parse_schema_record_untrusted(split_schema_record_untrusted(data), data)
 
 
@@ -159,6 +159,7 @@ def _check_file(file: FileTable) -> None:
 def _check_version(change: VersionChange) -> None:
     _require(change.file in _INT64, "a file number must fit in 64 bits")
     _check_hlc(change.after)
+    _require(0 <= change.until_ms <= U64_MAX, "a time must not be negative")
     version = change.version
     if version is None:
         return

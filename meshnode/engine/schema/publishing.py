@@ -6,6 +6,7 @@ their bytes.
 
 from __future__ import annotations
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
@@ -13,7 +14,7 @@ from meshnode.engine.members.schema_ingest import store_within_quota
 from meshnode.errors import MalformedError
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
-from meshnode.model.schema_codec import encode_body, seal_schema_record
+from meshnode.model.schema_codec import seal_schema_record
 from meshnode.model.schema_records import SchemaBody, TableDefinition
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
@@ -33,13 +34,17 @@ def publish(context: Context, tx: Tx, body: SchemaBody) -> bool:
             entry = context.tables.entry(tx, body.schema, body.table)
             table, body = entry.text, replace(body, raw=entry.table_class is TableClass.RAW)
             latest = schema_records.definition_by(tx, context.site, body.schema, body.table)
-            if latest is not None and encode_body(latest) == encode_body(replace(body, issued=latest.issued)):
+            if latest is not None and _is_same(latest, replace(body, issued=latest.issued)):
                 return False
         record = seal_schema_record(context.key, context.mesh_id, replace(body, issued=_next_issued(context, tx)))
     except MalformedError as error:
         context.record_notice(tx, "schema-limit", None, f"not published to other devices: {error}", table=table)
         return False
     return store_within_quota(context, tx, record)
+
+
+def _is_same(one: TableDefinition, other: TableDefinition) -> bool:
+    return one == other and msgpack.encode(one) == msgpack.encode(other)  # the defaults 1 and 1.0 differ
 
 
 def _next_issued(context: Context, tx: Tx) -> Hlc:

@@ -93,6 +93,12 @@ def test_a_definition_replaces_the_signers_earlier_one_and_leaves_the_clock_alon
         assert not any(map(is_schema_record, all_records(tx)))  # which pairing sends
 
 
+def test_a_default_of_another_type_is_a_change(tmp_path: Path) -> None:
+    (node,) = mesh(tmp_path, 1)
+    bodies = [replace(table(), columns=(ColumnDefinition("a", default=value),)) for value in (1, 1.0, 1.0)]
+    assert issue(node, *bodies) == [True, True, False]
+
+
 def test_the_latest_definition_wins_in_any_order(tmp_path: Path) -> None:
     first, second, author = mesh(tmp_path, 3)
     bodies = [replace(table("t", name), issued=Hlc(at, 0)) for at, name in enumerate("ab")]
