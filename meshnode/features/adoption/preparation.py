@@ -57,7 +57,9 @@ class Preparation:
             tables, local = ([], {}) if is_migrating or missing else self._describe(db, catalog)
         if is_migrating:
             app_file.wait_until_quiet(db, session.host.pause)
-            session.saw_migration = True
+            with app_file.transaction(db, write=True):
+                pass  # one of its transactions may still be open
+            session.saw_migration = not session.state.problem  # such as a lock that the application held for long
         self._prepared, session.is_announced = None, False
         if missing and not is_migrating:
             with app_file.transaction(db, write=True):

@@ -15,7 +15,7 @@ from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
-from meshnode.features.adoption.sync.capture import Capture
+from meshnode.features.adoption.sync.capture import Capture, VersionChanged
 from meshnode.features.adoption.sync.matching import Matcher, QuestionError
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
@@ -33,7 +33,7 @@ class FileReader:
     def __init__(self, session: Session, db: sqlite3.Connection) -> None:
         self._session = session
         self._db = db
-        self._seeds: Seeds | None = None  # set if the snapshot has a migration
+        self._migrated: VersionChanged | None = None
 
     def capture(self) -> bool:
         """Capture the noted rows and run the scheduled scans. Return whether there were any. Raises QuestionError."""
@@ -46,7 +46,7 @@ class FileReader:
         if migration is not None:
             self._confirm_deletions(scans)
             migration.study_new_columns()
-            self._seeds = Seeds() if migration.changes_version else None
+            self._migrated = VersionChanged(migration.exact, Seeds()) if migration.changes_version else None
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
@@ -107,7 +107,7 @@ class FileReader:
 
     def _compare(self, table: BoundTable, rows: Iterable[FileRow]) -> None:
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
-            return Capture(workspace, table, self._seeds).read(rows)
+            return Capture(workspace, table, self._migrated).read(rows)
 
         displaced = [row for page in self._pages(rows) for row in self._session.run(partial(read, rows=page))]
         if gone := [row for row in displaced if app_file.read_row(self._db, table.app, row.key) is None]:

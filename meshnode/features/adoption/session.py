@@ -19,7 +19,6 @@ from meshnode.features.adoption.sync.matching import QuestionError
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
 from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import FileVersion
-from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position
@@ -73,6 +72,7 @@ class Session:
         self.signed: deque[tuple[Hlc, int]] = deque(maxlen=_SIGNED_KEPT)  # the clock before, and time of, changesets
         self.is_announced = False  # the members know the file's version and tables
         self.schema_generation = 0  # of the members' schema records
+        self.is_behind = False  # some member has had a version that this file has not
         self._version: Version | None = None
         self._policy_generation = -1
         self.next_count_ms: dict[int, int] = {}  # when each table may be counted again
@@ -106,7 +106,8 @@ class Session:
             self.mesh_id, self.now_ms = context.mesh_id, workspace.now_ms
             self.is_announced &= self._policy_generation == context.policy_generation  # definitions name the class
             self._policy_generation = context.policy_generation
-            self.schema_generation = schema_records.generation(tx)
+            mesh = workspace.mesh
+            self.schema_generation, self.is_behind = mesh.generation, mesh.versions.any_ahead_of(self._version)
             deferred = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1"
             self.has_deferred = tx.execute(deferred, (self.file_no, Queue.DEFERRED.value)).fetchone() is not None
             return result, file._replace(state=state), read_bindings(tx, self.file_no)

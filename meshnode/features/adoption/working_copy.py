@@ -16,6 +16,7 @@ from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.adoption.file import app_file, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.migrations import follow_up
+from meshnode.features.adoption.migrations.migration import await_version
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
@@ -95,6 +96,7 @@ class WorkingCopy:
     def _step(self, db: sqlite3.Connection) -> Step:
         session = self.session
         self._preparation.run(db, self._sign_all)
+        await_version(session, db)
         with app_file.transaction(db):
             session.verify(db)
             if session.state.awaits_peer and session.is_matching and not self._preparation.has_caught_up(db):

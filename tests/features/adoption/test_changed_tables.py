@@ -105,6 +105,18 @@ def test_a_value_typed_right_after_a_rename_is_not_taken_for_a_copy(tmp_path):
     assert column([a, b], "content") == ["typed", "two", "three"]
 
 
+def test_a_row_that_was_hidden_during_a_rename_keeps_its_value(tmp_path):
+    a, b = notes(tmp_path, "INTEGER")
+    for device in (a, b):
+        run(device, f"INSERT INTO t VALUES (9, 'from {device.number}')")
+    sync(a, b)
+    for device in (a, b):
+        run(device, "ALTER TABLE t RENAME body TO content")
+    sync(a, b)
+    a.resolve(a.conflicts()[0], first=True)
+    assert column([a, b], "content")[3:] == ["from 1", "from 2"]
+
+
 def test_a_new_unique_index_hides_a_row_from_the_old_version_behind_a_conflict(tmp_path):
     a, b = notes(tmp_path)
     run(a, "CREATE UNIQUE INDEX u ON t (body); PRAGMA user_version = 1")

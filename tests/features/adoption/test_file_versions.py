@@ -147,6 +147,106 @@ def test_a_migration_made_offline_does_not_overwrite_an_edit_or_a_delete(tmp_pat
     assert open_conflicts(a, b) == []
 
 
+def test_devices_with_the_old_version_keep_syncing_rows_that_a_migration_has_touched(tmp_path):
+    a, b, c = shop(tmp_path, count=3)
+    migrate(a, f"{CENTS}; ALTER TABLE t ADD extra; UPDATE t SET extra = id")
+    sync(a, b, c)
+    c.do("UPDATE t SET title = 'typed' WHERE id = 1")
+    sync(a, b, c)
+    assert b.query("SELECT price, title FROM t ORDER BY id") == [(5, "typed"), (6, "two")]
+
+
+def test_a_value_that_missed_one_migration_is_left_to_its_author_in_the_next(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    b.do("INSERT INTO t VALUES (3, 9, 'nine')")
+    sync(a, b)
+    migrate(a, "UPDATE t SET price = price + 1", 2)
+    sync(a, b)
+    migrate(b, f"{CENTS}; UPDATE t SET price = price + 1", 2)
+    assert agreed([a, b], PRICES) == [(501,), (601,), (901,)]
+
+
+def test_a_derived_column_follows_a_later_edit_of_its_source(tmp_path):
+    a, b = shop(tmp_path)
+    derive = "ALTER TABLE t ADD cents; UPDATE t SET cents = price * 100; ALTER TABLE t DROP price"
+    migrate(a, derive)
+    b.do("UPDATE t SET price = 11 WHERE id = 1")
+    sync(a, b)
+    migrate(b, derive)
+    assert agreed([a, b], "SELECT cents FROM t ORDER BY id") == [(1100,), (600,)]
+
+
+def test_a_column_that_is_dropped_and_added_again_starts_empty(tmp_path):
+    a, b = shop(tmp_path)
+    migrate(a, "ALTER TABLE t DROP title", 1)
+    migrate(a, "ALTER TABLE t ADD title", 2)
+    a.do("UPDATE t SET title = 'new' WHERE id = 1")
+    sync(a, b)
+    migrate(b, "ALTER TABLE t DROP title; ALTER TABLE t ADD title", 2)
+    assert (agreed([a, b], "SELECT title FROM t ORDER BY id"), b.conflicts()) == ([("new",), (None,)], [])
+
+
+@pytest.mark.parametrize("editor", [0, 1])
+def test_of_two_offline_migrations_the_one_that_saw_the_last_edit_wins(editor, tmp_path):
+    members = shop(tmp_path)
+    members[editor].do("UPDATE t SET price = 11 WHERE id = 1")
+    members[editor].settle()
+    members[1 - editor].do("UPDATE t SET title = 'later'")
+    for device in members:
+        migrate(device, CENTS)
+    assert agreed(members, PRICES) == [(1100,), (600,)]
+
+
+def test_a_row_that_a_migration_inserted_is_recognized_after_an_edit(tmp_path):
+    a, b = shop(tmp_path, "INTEGER")
+    seeds = "INSERT INTO t (title) VALUES ('edited'), ('deleted')"
+    migrate(a, seeds)
+    a.do("UPDATE t SET price = 1 WHERE title = 'edited'; DELETE FROM t WHERE title = 'deleted'")
+    sync(a, b)
+    migrate(b, seeds)
+    assert (agreed([a, b], PRICES), b.conflicts()) == ([(5,), (6,), (1,)], [])
+
+
+def test_random_values_in_a_new_column_cause_no_conflicts(tmp_path):
+    a, b = shop(tmp_path)
+    a.do("INSERT INTO t (id) VALUES (3), (4)")
+    for device in (a, b):
+        sync(a, b)
+        migrate(device, "ALTER TABLE t ADD uuid; UPDATE t SET uuid = randomblob(16)")
+    assert (len(set(agreed([a, b], "SELECT uuid FROM t ORDER BY id"))), open_conflicts(a, b)) == (4, [])
+
+
+@pytest.mark.parametrize("rows", ["1", "id = 1"], ids=["bulk", "one-row"])
+def test_the_node_waits_for_a_tool_that_commits_the_version_separately(rows, tmp_path):
+    a, b = shop(tmp_path, ledger="django")
+    migrate(a, f"{CENTS} WHERE {rows}", ledger="django")
+    a.do("UPDATE t SET price = 900 WHERE id = 1")
+    sync(a, b)
+    b.do(f"{CENTS} WHERE {rows}")
+    remaining = [LEDGERS["django"][1].format(1)]
+    b.pause = lambda _seconds: remaining and b.do(remaining.pop())
+    assert (agreed([a, b], PRICES)[0], remaining) == ((900,), [])
+
+
+def test_a_migration_does_not_end_an_undecided_conflict(tmp_path):
+    a, b = shop(tmp_path)
+    for device, price in ((a, 7), (b, 8)):
+        device.do(f"UPDATE t SET price = {price} WHERE id = 1")
+    sync(a, b)
+    migrate(a, CENTS)
+    assert [(each.detail.first.value, each.detail.second.value) for each in a.conflicts()] == [(7, 800)]
+
+
+def test_a_stale_price_that_is_converted_causes_no_conflict(tmp_path):
+    a, b = shop(tmp_path)
+    a.do("UPDATE t SET price = 8 WHERE id = 1")
+    migrate(a, CENTS)
+    sync(a, b)
+    migrate(b, CENTS)
+    assert (agreed([a, b], PRICES), open_conflicts(a, b)) == ([(800,), (600,)], [])
+
+
 @pytest.mark.parametrize("ledger", LEDGERS)
 def test_three_devices_pass_through_three_versions(ledger, tmp_path):
     a, b, c = members = shop(tmp_path, "INTEGER", ledger, count=3)

@@ -1,4 +1,4 @@
-"""Three applications converge on random schemas, through partitions, partial deliveries and kills.
+"""Three applications converge on random schemas, through partitions, partial deliveries, kills and migrations.
 
 Afterwards the files are equal and valid, every inserted row is accounted for, and no further events are produced.
 """
@@ -54,6 +54,28 @@ class Schema:
         ]
         self.sql = ";\n".join(statements)
         self.tables = [f"t{at}" for at in range(len(self.keys))]
+
+
+def migrate(device, tables):
+    """Run the next migration, on the table that was chosen for it. Return False if the file has had them all."""
+    with device.app(foreign_keys=False) as db:
+        ((version,),) = db.execute("PRAGMA user_version")
+        if version == len(tables):
+            return False
+        table = tables[version]
+        found = db.execute(
+            "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND sql NOT LIKE '%meshnode_notes%'", (table,)
+        )
+        create, *others = (sql for (sql,) in found if sql)
+        stored = ", ".join(name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,)))
+        steps = [
+            f"ALTER TABLE {table} ADD extra NOT NULL DEFAULT 3; UPDATE {table} SET hi = hi + 1",
+            f"{create.replace(table, 'new__t', 1)}; INSERT INTO new__t ({stored}) SELECT {stored} FROM {table};"
+            f"DROP TABLE {table}; ALTER TABLE new__t RENAME TO {table}; {';'.join(others)}",
+            f"ALTER TABLE {table} ADD label; UPDATE {table} SET label = tag; CREATE INDEX by_tag ON {table} (tag)",
+        ]
+        db.executescript(f"BEGIN; {steps[version]}; PRAGMA user_version = {version + 1}; COMMIT")
+    return True
 
 
 class Workload:
@@ -124,14 +146,17 @@ class Workload:
         return f"DELETE FROM t{at} WHERE id = ?", (some_id(at),)
 
 
-def run(folder, seed, *, foreign_keys=True, restores=False):
+def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False):
     random = Random(seed)
     schema = Schema(random)
     members = adopted(folder, schema.sql, count=3)
     workload, backups = Workload(random, schema, foreign_keys=foreign_keys), {}
+    migrated = random.choices(schema.tables, k=3) if migrations else []
     for _ in range(150):
         device, action = random.choice(members), random.random()
-        if action < 0.45:
+        if migrations and action < 0.06:
+            migrate(device, migrated)
+        elif action < 0.45:
             workload.transaction(device)
         elif action < 0.65:
             device.receive(
@@ -157,6 +182,9 @@ def run(folder, seed, *, foreign_keys=True, restores=False):
             device.put_back(backups.pop(device.number))
         else:
             backups[device.number] = device.back_up()
+    for device in members:
+        while migrate(device, migrated):
+            sync(*members)
     sync(*members)
     check(members, schema, workload)
 
@@ -185,7 +213,9 @@ def check(members, schema, workload):
 
 
 @pytest.mark.parametrize(
-    "options", [{}, {"foreign_keys": False}, {"restores": True}], ids=["valid", "orphans", "restores"]
+    "options",
+    [{}, {"foreign_keys": False}, {"restores": True}, {"migrations": True}],
+    ids=["valid", "orphans", "restores", "migrations"],
 )
 @pytest.mark.parametrize("case", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 8 * CASES))])
 def test_files_converge_and_no_row_is_lost(case, options, tmp_path):

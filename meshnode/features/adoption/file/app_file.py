@@ -18,8 +18,10 @@ POSITION: Final = "meshnode_position"
 WRITTEN, INSERTED, DELETED = range(3)  # the kinds of note
 BUSY_S: Final = 1.0  # how long one attempt waits for the application's lock
 
-_QUIET_S: Final = 0.25
-_QUIET_POLLS: Final = 5
+QUIET_S: Final = 0.25  # the usual longest pause between the transactions of a migration
+
+_BUSY_APP_S: Final = 1.5
+_BULK_NOTES: Final = 20
 _EPOCH_JULIAN_DAY: Final = 2440587.5
 _DAY_MS: Final = 86_400_000
 
@@ -92,18 +94,16 @@ def schema_version(db: sqlite3.Connection) -> int:
     return int(db.execute("PRAGMA main.schema_version").fetchall()[0][0])
 
 
-def wait_until_quiet(db: sqlite3.Connection, pause: Callable[[float], None]) -> None:
-    """Let a migration that takes several transactions finish. Raises if a write transaction stays open."""
-    seen, polls = None, 0
-    while polls < _QUIET_POLLS:
+def wait_until_quiet(db: sqlite3.Connection, pause: Callable[[float], None], quiet_s: float = QUIET_S) -> None:
+    """Wait until nothing has been committed for `quiet_s`, but not for long after the last schema change."""
+    seen, waited_s = None, 0.0
+    while waited_s < _BUSY_APP_S:
         now = (schema_version(db), db.execute("PRAGMA main.data_version").fetchall())
         if now == seen:
-            break
-        polls = polls + 1 if seen is not None and now[0] == seen[0] else 0  # ordinary writes may never pause
+            return
+        pause(quiet_s)
+        waited_s = quiet_s + (waited_s if seen is not None and now[0] == seen[0] else 0)
         seen = now
-        pause(_QUIET_S)
-    with transaction(db, write=True):
-        pass
 
 
 def needs_application_code(error: sqlite3.OperationalError) -> bool:
@@ -163,6 +163,13 @@ def first_note_ms(db: sqlite3.Connection, after: int) -> int | None:
     """Return the time of the note that follows this one, or None if there is none."""
     rows = db.execute("SELECT at FROM meshnode_notes WHERE seq > ? ORDER BY seq LIMIT 1", (after,)).fetchall()
     return note_ms(rows[0][0]) if rows else None
+
+
+def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
+    """Return whether one statement has updated several rows since this note, or several statements many."""
+    sql = f"SELECT tbl, at FROM meshnode_notes WHERE seq > ? AND kind = {WRITTEN} LIMIT {_BULK_NOTES}"  # noqa: S608
+    updates = db.execute(sql, (after,)).fetchall()
+    return len(updates) == _BULK_NOTES or len(set(updates)) < len(updates)
 
 
 def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:

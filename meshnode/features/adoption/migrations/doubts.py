@@ -5,8 +5,8 @@ Such a value is harmless if another device's migration produced it too. Otherwis
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from meshnode.engine.apply.local_writes import LocalChange
@@ -19,7 +19,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
 from meshnode.store.tables.pending_rows import RowId
 
-_ROWS_PER_SCAN: Final = 50_000
+_TYPED_ROWS: Final = 2  # more rows than this are not typed in the moment of a migration
 
 
 class Doubt(NamedTuple):
@@ -30,17 +30,20 @@ class Doubt(NamedTuple):
     ours: Version
     theirs: Version
     changed: Values  # the values that the migration or a user changed
+    exact: bool = False  # both values came with migrations, and the node saw this one run
 
 
 def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChange]:
     """Record the real conflicts, and yield the writes that carry a later edit over to a renamed column."""
-    for table_no, group in groupby(sorted(doubts, key=lambda each: each.row), lambda each: each.row[0]):
-        table, of_table = workspace.tables[table_no], list(group)
-        for start in range(0, len(of_table), _ROWS_PER_SCAN):
-            page = of_table[start : start + _ROWS_PER_SCAN]
-            histories = store_rows.histories(workspace.tx, table_no, {each.row[1] for each in page})
-            for doubt in page:
-                yield from _settle(workspace, table, doubt, histories[doubt.row[1]])
+    exact = Counter((each.row[0], each.column) for each in doubts if each.exact)
+    by_table: dict[int, dict[bytes, list[Doubt]]] = {}
+    for each in doubts:
+        if not (each.exact and exact[each.row[0], each.column] > _TYPED_ROWS):  # such as a random id for every row
+            by_table.setdefault(each.row[0], {}).setdefault(each.row[1], []).append(each)
+    for table_no, by_key in by_table.items():
+        for key, events in store_rows.paged_histories(workspace.tx, table_no, list(by_key)):
+            for each in by_key[key]:
+                yield from _settle(workspace, workspace.tables[table_no], each, events)
 
 
 def _settle(workspace: Workspace, table: BoundTable, doubt: Doubt, events: Sequence[Event]) -> Iterator[LocalChange]:

@@ -12,7 +12,7 @@ from meshnode.features.adoption.migrations.provenance import Provenance
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
-from meshnode.model.conflict import Side, Status
+from meshnode.model.conflict import SITE_OF_RANK, Side, Status
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import FileState
 
@@ -40,34 +40,46 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
         return
     while may_write(workspace.context) and (page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE)):
         state.seen_conflict = page[-1].change
-        ours = (each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN)
-        changes = [change for each in ours for change in _end(workspace, each)]
+        changes = []
+        for conflict in page:
+            if conflict.table_no in workspace.tables and conflict.status is Status.OPEN:
+                changes += _end(workspace, conflict)
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
 
 
 def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
+    """Resolve a conflict unless users wrote both sides. Return the write that this takes, if any."""
     table, column = workspace.tables[conflict.table_no], conflict.column
     provenance, stored = workspace.provenance(table), store_rows.load(workspace.tx, table, conflict.key_bytes)
     ours, theirs = (_is_generated(provenance, column, side) for side in (conflict.ours, conflict.theirs))
     if stored is None or not (ours or theirs):
         return []
-    changes: list[LocalChange] = []
-    if conflict.theirs.rank < conflict.ours.rank:
-        if ours and not theirs:
-            return []  # the other device restores its edit
-    elif theirs and not ours:
-        if (stored.latest if column is None else stored.state.columns.get(column)) != conflict.theirs.rank:
+    has_won, changes = conflict.ours.rank > conflict.theirs.rank, []
+    if ours and theirs and column in provenance.rewritten:  # they differ because only one started from the last edit
+        editor = _last_editor(workspace, conflict)
+        if editor not in (conflict.ours.rank[SITE_OF_RANK], conflict.theirs.rank[SITE_OF_RANK]):
             return []
-        if column is not None and provenance.order(conflict.ours.rank) is Order.OLDER:
-            return []  # the value is in an old format, and the file's migration has decided about it
-        if column is None and conflict.ours.is_write:
+        ours = editor != workspace.context.site
+        theirs = not ours
+    if has_won and not theirs:
+        return []  # the other device restores its edit, which ends the conflict
+    if not has_won and not ours:
+        is_current = (stored.latest if column is None else stored.state.columns.get(column)) == conflict.theirs.rank
+        is_old_format = column is not None and provenance.order(conflict.ours.rank) is Order.OLDER
+        if not (is_current and conflict.ours.kept) or is_old_format or (column is None and conflict.ours.is_write):
             return []
-        value: Any = conflict.ours.value
-        changes = [table.change(stored.values, None if column is None else {column: value})]
-    if ours and theirs and not provenance.fillers(column or ""):
-        return []  # two rewrites differ if one of them started from an edit that the other never saw
+        changes = [table.change(stored.values, None if column is None else {column: conflict.ours.value})]
     conflict_store.resolve(workspace.tx, conflict.id, _REASON)
     return changes
+
+
+def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
+    """Return the author of a cell's latest value that no migration made. This scans the log."""
+    provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
+    events = store_rows.histories(workspace.tx, conflict.table_no, [conflict.key_bytes])[conflict.key_bytes]
+    written = (each for each in reversed(events) if each.columns and column in each.columns)
+    edits = (each for each in written if not provenance.is_generated(column, each.rank, (each.columns or {})[column]))
+    return next((each.site for each in edits), None)
 
 
 def _is_generated(provenance: Provenance, column: str | None, side: Side) -> bool:

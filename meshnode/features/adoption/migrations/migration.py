@@ -14,14 +14,29 @@ from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.base_rows import Action
-from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.schema_records import VersionChange
 from meshnode.store.tables.adopted_files import FileState
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
+_DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
 _PROMPT_MS: Final = 10_000
 _REWRITES_KEPT: Final = 16
+
+
+def await_version(session: Session, db: sqlite3.Connection) -> None:
+    """Wait a moment if the new writes may be a migration's, because some tools commit its version separately."""
+    version = session.file_version
+    if version is None or not session.is_announced:
+        return
+    with app_file.transaction(db):
+        session.verify(db)
+        after = (session.state.note or (0,))[0]
+        is_due = session.is_behind and app_file.first_note_ms(db, after) is not None
+        is_bulk = bool(version.number or session.ledgers) and app_file.has_bulk_update(db, after)
+    if is_due or is_bulk:
+        app_file.wait_until_quiet(db, session.host.pause, _DUE_QUIET_S if is_due else app_file.QUIET_S)
 
 
 class Migration:
@@ -33,7 +48,7 @@ class Migration:
         known, version = session.state.version, session.file_version
         self.changes_version = known is not None and version is not None and Version.of(known) != Version.of(version)
         self._extended = [table for table in session.tables if session.bindings[table.no].added]
-        self._exact = self._is_exact()
+        self.exact = self._is_exact()
 
     def study_new_columns(self) -> None:
         """Store the former name or the filler of each new column."""
@@ -44,13 +59,10 @@ class Migration:
         """Return whether the snapshot has only the migration's writes, and nothing that a user typed."""
         session, db = self._session, self._db
         after = (session.state.note or (0,))[0]
-        first_ms = app_file.first_note_ms(db, after)
-        if not (self.changes_version and session.saw_migration) or first_ms is None:
+        if not (self.changes_version and session.saw_migration):
             return False
-        return session.now_ms - first_ms < _PROMPT_MS and not any(
-            session.bindings[table.no].scan is Scan.REBUILT or app_file.has_repeated_notes(db, table.app, after)
-            for table in session.tables
-        )
+        is_prompt = session.now_ms - (app_file.first_note_ms(db, after) or session.now_ms) < _PROMPT_MS
+        return is_prompt and not any(app_file.has_repeated_notes(db, table.app, after) for table in session.tables)
 
     def finish(self, workspace: Workspace, state: FileState) -> None:
         """Make the snapshot's version the file's, and publish it before any event is signed at it."""
@@ -61,8 +73,10 @@ class Migration:
                 _record_rewrites(workspace, table, Version.of(version))
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
+        for table in session.tables if self.changes_version else self._extended:
+            _date_early(workspace, table)
         migrated = self.changes_version or bool(self._extended)
-        until_ms, exact = max(workspace.now_ms, clock.physical + 1) if migrated else 0, self._exact and after == clock
+        until_ms, exact = max(workspace.now_ms, clock.physical + 1) if migrated else 0, self.exact and after == clock
         announce.announce_version(workspace, VersionChange(session.file_no, version, after, migrated, until_ms, exact))
         announce.announce_tables(workspace, session.options.created)
         state.version = version
@@ -86,7 +100,7 @@ class Migration:
 def _record_rewrites(workspace: Workspace, table: BoundTable, version: Version) -> None:
     """Remember the old columns that changed in several rows, or in the only one."""
     binding, changed = workspace.bindings[table.no], Counter[str]()
-    for base in base_rows.unsigned_rows(workspace.tx, table.no):
+    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(name for name in base.unsigned.unproven if name not in binding.added)
     if changed:
@@ -98,3 +112,14 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: Version) 
         }
         after = replace(binding, rewritten_by={**binding.rewritten_by, **rewritten})
         bindings.save(workspace.tx, table.no, workspace.file_no, after)
+
+
+def _date_early(workspace: Workspace, table: BoundTable) -> None:
+    """Date the rows that only the migration seems to have changed as early as possible, so that other edits win."""
+    binding = bindings.read_binding(workspace.tx, table.no)
+    migrated = {*binding.added, *binding.rewritten_by}
+    for key, base in base_rows.unsigned_rows(workspace.tx, table.no) if migrated else ():
+        change = base.unsigned
+        if change and change.action is Action.UPDATE and not change.written and migrated.issuperset(change.unproven):
+            sql = "UPDATE meshnode_unsigned SET at_ms = min(at_ms, ?) WHERE table_no = ? AND key = ?"
+            workspace.tx.execute(sql, (workspace.context.clock.physical, table.no, key))

@@ -16,32 +16,39 @@ from meshnode.model.hlc import Rank, hlc_of_rank
 
 
 class Provenance:
-    """Answers for one table. `own` is the version of the file."""
+    """Answers for one table. `own` is the version of the file, and `previous` the one before."""
 
-    def __init__(self, versions: Versions, table: MeshTable, own: Version | None) -> None:
+    def __init__(self, versions: Versions, table: MeshTable, own: Version | None, previous: Version | None) -> None:
         self.filled = table.fillers.keys()  # the columns that some member's migration has filled
         self.rewritten = table.rewritten_by.keys()  # and those that one has rewritten
         self._versions = versions
         self._table = table
         self._own = own
-        self._any_ahead = any(versions.compare(each, own).is_ahead for each in versions.by_id.values())
+        self._previous = previous
+        self._any_ahead = versions.any_ahead_of(own)
 
     def order(self, rank: Rank) -> Order:
         """Return how an event's version relates to the file's."""
         return self._versions.compare(self._version(rank), self._own)
 
-    def must_wait(self, state: RowState) -> bool:
-        """Return whether the row depends on an event that the file must be migrated for."""
-        ranks = (state.upsert, state.tombstone, *state.columns.values()) if self._any_ahead else ()
-        return any(rank is not None and self.order(rank).is_ahead for rank in ranks)
+    def waiting_cells(self, state: RowState) -> list[str] | None:
+        """Return the cells that the file must be migrated for, or None if that holds for the row's very existence."""
+        if not self._any_ahead:
+            return []
+        ahead = [name for name, rank in state.columns.items() if self.order(rank).is_ahead]
+        deciding = [state.tombstone, *([state.upsert] if state.exists and len(ahead) == len(state.columns) else [])]
+        return None if any(rank is not None and self.order(rank).is_ahead for rank in deciding) else ahead
 
-    def is_outdated(self, column: str, rank: Rank) -> bool:
-        """Return whether a value lacks a rewrite that the file's values have had, and its author has yet to run."""
+    def is_outdated(self, column: str, rank: Rank, *, already: bool = False) -> bool:
+        """Return whether a value lacks a rewrite that the file's values have had, and its author has yet to run.
+
+        With `already`, the file's latest migration does not count.
+        """
         compare = self._versions.compare
         return any(
             compare(self._version(rank), rewrite) is Order.OLDER
             and compare(self._table.version_at(rank[SITE_OF_RANK]), rewrite) is Order.OLDER
-            and compare(rewrite, self._own) in (Order.OLDER, Order.SAME)
+            and compare(rewrite, self._previous if already else self._own) in (Order.OLDER, Order.SAME)
             for rewrite in self._table.rewritten_by.get(column, ())
         )
 

@@ -17,7 +17,7 @@ _TEXTS: Final = {
     Order.NEWER: "{device} has version {theirs} and this file has {ours}: its changes wait until the application is "
     "upgraded on this device",
     Order.OLDER: "{device} has version {theirs} and this file has {ours}: changes from here wait until the application "
-    "is upgraded there",
+    "is upgraded there, and rows from there lack the migrations in between",
     Order.UNORDERED: "{device} has version {theirs} and this file has {ours}, and neither is known to follow the "
     "other: changes wait until both devices have the same version; " + _ESCAPE,
 }

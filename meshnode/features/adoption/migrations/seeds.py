@@ -6,6 +6,7 @@ import msgspec
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.tables import Values
+from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -14,7 +15,7 @@ _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
 
 class Seeds:
-    """The rows of numbered tables that came with a migration and are not in the file, by their contents."""
+    """The rows of numbered tables that came with a migration and are not in the file, by their first contents."""
 
     def __init__(self) -> None:
         self._keys: dict[int, dict[bytes, list[Values]]] = {}
@@ -28,15 +29,16 @@ class Seeds:
 
 
 def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
-    found: dict[bytes, list[Values]] = {}
-    for (key,) in workspace.tx.execute(
+    absent = workspace.tx.execute(
         "SELECT key FROM meshnode_rows AS r WHERE table_no = ?"
         " AND NOT EXISTS (SELECT 1 FROM meshnode_base WHERE table_no = r.table_no AND key = r.key)",
         (table.no,),
-    ).fetchall():
-        stored = store_rows.load(workspace.tx, table, key)
-        if stored is not None and stored.whole and workspace.provenance(table).came_with_migration(stored.latest):
-            found.setdefault(_digest(table, stored.values), []).append({k: stored.values[k] for k in table.key_names})
+    )
+    provenance, found = workspace.provenance(table), dict[bytes, list[Values]]()
+    for _, events in store_rows.paged_histories(workspace.tx, table.no, [key for (key,) in absent]):
+        birth = events[0] if events and provenance.came_with_migration(events[0].rank) else None
+        if birth and birth.columns is not None and provenance.order(birth.rank) is not Order.OLDER:
+            found.setdefault(_digest(table, dict(birth.columns)), []).append(dict(birth.key or {}))
     return found
 
 

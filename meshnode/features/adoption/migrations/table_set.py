@@ -13,7 +13,7 @@ from meshnode.engine.delivery.policy import set_class
 from meshnode.features.adoption.file import app_file, ledgers, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
-from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.columns import SAMPLE_ROWS
 from meshnode.features.adoption.session import Session
@@ -21,6 +21,7 @@ from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.bindings import Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.policy import TableClass
+from meshnode.model.tokens import without_internal
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
 
@@ -62,7 +63,7 @@ def follow_renames_elsewhere(workspace: Workspace, state: FileState, file: Adopt
         if replicated in bound:
             bindings.unbind(context, tx, bound[replicated], unregister=False)
         if all(each.scan is not Scan.MATCH for each in workspace.bindings.values()):
-            state.existing = Existing.ASK
+            state.existing = Existing.COPY if replicated in bound else Existing.ASK
         state.awaits_peer = True
         announce.announce_removal(context, tx, bound[name])
         bindings.set_scan(tx, file.no, Scan.MATCH, only=bound[name])
@@ -104,11 +105,9 @@ def _find_renames(
 
     def has_rows_of(table: AppTable, table_no: int) -> bool:
         rows = [base.view for _, base in session.run(lambda each: base_rows.page(each.tx, table_no, b"", SAMPLE_ROWS))]
-        found = (app_file.read_row(db, table, table.key_of(row)) for row in rows)
-        return any(
-            each is not None and len(each) > 1 and all(each[name] == row.get(name) for name in table.names)
-            for each, row in zip(found, rows, strict=True)
-        )
+        pairs = ((row, app_file.read_row(db, table, table.key_of(row)) or {}) for row in rows)
+        kept = sum(_shares_a_value(table, old, new) for old, new in pairs)
+        return 2 * kept > len(rows)
 
     for table in new:
         for no, binding in session.bindings.items():
@@ -123,6 +122,12 @@ def _find_renames(
                 renames[old] = table.name
                 break
     return renames
+
+
+def _shares_a_value(table: AppTable, old: Values, new: Values) -> bool:
+    """Return whether two rows with one key have another value in common, in whichever column."""
+    before = [value for name, value in without_internal(old).items() if name not in table.key_names]
+    return any(new.get(name) is not None and new[name] in before for name in table.columns)
 
 
 def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, str]) -> FileOptions:
@@ -154,7 +159,9 @@ def _adopt(
     context, tx, refused = workspace.context, workspace.tx, {}
     options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
     if tables and (gone := [name for name in options.excluded if name not in names and name in state.local]):
-        reason = f"it may be {gone[0]!r}, which was left out, under a new name; `meshnode adopt --table` adds it"
+        reason = (
+            f"it may be {gone[0]!r}, which was left out, under a new name; `meshnode adopt FILE --table NAME` adds it"
+        )
         excluded = [*options.excluded, *(table.name for table in tables)]
         return replace(options, excluded=excluded), {table.name: reason for table in tables}
     bound = bindings.read_bindings(tx, workspace.file_no)

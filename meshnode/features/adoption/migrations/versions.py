@@ -94,6 +94,11 @@ class Versions:
         """Return a file's current period, or None if its owner has published none."""
         return self._periods.get((site, file), [None])[-1]
 
+    def previous(self, site: bytes, file: int) -> Version | None:
+        """Return the version that a file had before its current one, or None if it is unknown."""
+        versions = [each.version for each in self._periods.get((site, file), ())]
+        return next((each for each in reversed(versions) if each != versions[-1]), None)
+
     def compare(self, one: Version | None, other: Version | None) -> Order:
         """Return how the first version relates to the second."""
         if one is None or other is None:
@@ -104,6 +109,10 @@ class Versions:
             older, newer = self._leads_to(one, other), self._leads_to(other, one)
             self._orders[one, other] = Order.UNORDERED if older == newer else Order.OLDER if older else Order.NEWER
         return self._orders[one, other]
+
+    def any_ahead_of(self, version: Version | None) -> bool:
+        """Return whether any member has had a version with a migration that this one may lack."""
+        return any(self.compare(each, version).is_ahead for each in self.by_id.values())
 
     def _leads_to(self, start: Version, end: Version) -> bool:
         seen, todo = {start}, [start]

@@ -46,6 +46,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     action: Action
     written: list[str] = []
     unproven: list[str] = []  # columns that may be outdated rather than written, so the mesh's value wins
+    exact: bool = False  # only migrations have changed those columns
 
 
 class Role(IntEnum):
@@ -122,10 +123,10 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, B
     return [(key, unpack(row)) for key, row in tx.execute(sql, (table_no, after, limit)).fetchall()]
 
 
-def unsigned_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
-    """Yield a table's base rows that are queued for signing."""
-    sql = "SELECT row FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key) WHERE table_no = ?"
-    return (unpack(row) for (row,) in tx.execute(sql, (table_no,)))
+def unsigned_rows(tx: Tx, table_no: int) -> Iterator[tuple[bytes, BaseRow]]:
+    """Yield the keys and base rows of a table that are queued for signing."""
+    sql = "SELECT key, row FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key) WHERE table_no = ?"
+    return ((key, unpack(row)) for key, row in tx.execute(sql, (table_no,)))
 
 
 def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -> None:

@@ -54,6 +54,7 @@ class Binding(msgspec.Struct, frozen=True):
     scan: Scan
     added: list[str] = []  # columns that are new since the last scan
     dropped: list[str] = []  # and those that are gone
+    once_dropped: list[str] = []  # every column that the table has lost; the store still has their values
     renamed: dict[str, str] = {}  # the former name of each column that took over another's values
     fillers: dict[str, Any] = {}  # the value that a migration gave to each column when it added it
     rewritten_by: dict[str, list[bytes]] = {}  # the ids of the versions that rewrote each column
@@ -110,6 +111,12 @@ def read_bindings(tx: Tx, file_no: int) -> dict[int, Binding]:
     """Return a file's bindings by table number."""
     found = tx.execute("SELECT table_no, binding FROM meshnode_file_tables WHERE file_no = ?", (file_no,))
     return {no: msgspec.msgpack.decode(binding, type=Binding) for no, binding in found}
+
+
+def read_binding(tx: Tx, table_no: int) -> Binding:
+    """Return a bound table's binding."""
+    (binding,) = tx.execute("SELECT binding FROM meshnode_file_tables WHERE table_no = ?", (table_no,)).fetchone()
+    return msgspec.msgpack.decode(binding, type=Binding)
 
 
 def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> None:
@@ -261,7 +268,8 @@ def _binding(table: AppTable, earlier: Binding | None, based: Binding | None, *,
     if earlier is not None:
         histories = {"renamed": earlier.renamed, "fillers": earlier.fillers, "rewritten_by": earlier.rewritten_by}
         kept = {field: {k: v for k, v in each.items() if k in table.columns} for field, each in histories.items()}
-        binding = msgspec.structs.replace(binding, **kept)
+        lost = sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in table.columns)})
+        binding = msgspec.structs.replace(binding, once_dropped=lost, **kept)
     if based is None:
         return binding
     changed = Scan.COMPARE if definition != based.definition else Scan.NONE

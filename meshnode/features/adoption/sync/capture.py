@@ -6,7 +6,7 @@ Reading a row twice changes nothing, so capture can be repeated after a crash.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -24,15 +24,22 @@ from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.token_keys import birth_token
 
 
-class Capture:
-    """Captures rows of one table. `seeds` is given if the snapshot has a migration, which may explain any change."""
+class VersionChanged(NamedTuple):
+    """What is known about a snapshot in which the file's version has changed."""
 
-    def __init__(self, workspace: Workspace, table: BoundTable, seeds: Seeds | None = None) -> None:
+    exact: bool  # it has only the migration's writes
+    seeds: Seeds
+
+
+class Capture:
+    """Captures rows of one table. `migration` is given if the snapshot has one, which may explain any change."""
+
+    def __init__(self, workspace: Workspace, table: BoundTable, migration: VersionChanged | None = None) -> None:
         self._workspace = workspace
         self._tx = workspace.tx
         self._table = table
         self._binding = workspace.bindings[table.no]
-        self._seeds = seeds
+        self._migration = migration
 
     def read(self, rows: Iterable[FileRow]) -> list[FileRow]:
         """Capture rows, and return the keys of others that must be read too.
@@ -64,7 +71,7 @@ class Capture:
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
-            if values is not None and self._seeds is not None:  # a migration may empty a table and fill it again
+            if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)
             renewed = note.deleted_ms is not None and table.is_numbered
             if values is not None and same_key and not renewed:
@@ -79,8 +86,8 @@ class Capture:
     def _insert(self, values: Values, note: Note) -> None:
         workspace, table = self._workspace, self._table
         key = mesh_key(workspace, table, values)
-        if self._seeds is not None and table.is_numbered:
-            key = self._seeds.take(workspace, table, values) or key
+        if self._migration is not None and table.is_numbered:
+            key = self._migration.seeds.take(workspace, table, values) or key
         if table.token is not None and table.token not in key:
             # Not random, so that a store restored from a backup gives the same insert the same token again.
             digest = blake3_256(workspace.context.site + cbor.encode(key))
@@ -89,7 +96,7 @@ class Capture:
         before = base_rows.get(self._tx, row)
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
-        unsigned = Unsigned(action, names) if self._seeds is None else Unsigned(action, unproven=names)
+        unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)
         self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
     def _update(self, found: tuple[bytes, BaseRow], values: Values, note: Note) -> None:
@@ -112,6 +119,9 @@ class Capture:
                 Action.RECREATE if recreated else unsigned.action,
                 list(dict.fromkeys([*unsigned.written, *written])),
                 [name for name in dict.fromkeys([*unsigned.unproven, *unproven]) if name not in written],
+                exact=self._migration is not None
+                and self._migration.exact
+                and (unsigned.exact or not unsigned.unproven),
             )
         if changed or after != before:
             self._save((table.no, found[0]), before, after, note.written_ms)
@@ -123,10 +133,11 @@ class Capture:
         new = [
             name
             for name in added
-            if (name in renamed and renamed[name] in before.own)
+            if name in self._binding.once_dropped
+            or (name in renamed and renamed[name] in before.own)
             or (name in changed and not same_value(values[name], self._table.checks.defaults.get(name)))
         ]
-        return (old, new) if self._seeds is None else ([], [*old, *new])
+        return (old, new) if self._migration is None else ([], [*old, *new])
 
     def _save(self, row: RowId, before: BaseRow | None, after: BaseRow, at_ms: int) -> None:
         base_rows.replace(self._tx, row, before, after)

@@ -70,6 +70,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
                 repairs.restore_parents(row, base, visibility.missing_parents(workspace.tables[row[0]], base))
             elif base is not None and base.problem and base.hidden is not Hidden.INVALID:
                 repairs.make_valid(row, base)
+            repairs.finish_rename(row)
         changes = repairs.take()
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)

@@ -1,4 +1,4 @@
-"""The two automatic repairs: a row that concurrent edits made invalid, and a deleted parent that a new child needs.
+"""The automatic repairs: a row that edits made invalid, a deleted parent that a child needs, and a missed rename.
 
 One device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything that
 the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
@@ -17,6 +17,7 @@ from meshnode.features.adoption.sync import limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
@@ -78,6 +79,20 @@ class Repairs:
                 cells = self._changes[parent_row][-1].columns or {}
                 self._displace(parent_row, None, without_internal(cells), Version(tombstone, None))
 
+    def finish_rename(self, row: RowId) -> None:
+        """Write this device's values under their columns' new names, in a row that the migration did not see."""
+        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        renamed = workspace.bindings[table.no].renamed
+        stored = store_rows.load(workspace.tx, table, row[1]) if renamed and row not in self._repaired else None
+        if stored is not None and stored.whole and row not in self._changes and may_write(workspace.context):
+            cells = {
+                name: value
+                for name, value in carry_over(workspace, table, stored).items()
+                if stored.newest([renamed[name]])[SITE_OF_RANK] == workspace.context.site
+            }
+            if cells:
+                self._changes[row] = [table.change(stored.values, part) for part in limits.payloads(cells, len(row[1]))]
+
     def _can_repair(self, row: RowId, cause: tuple[int, Rank] | None) -> bool:
         """A delete may have overtaken its author's earlier events, and those may delete the child too."""
         context, ready = self._workspace.context, may_write(self._workspace.context)
@@ -94,6 +109,15 @@ class Repairs:
         workspace = self._workspace
         ours = Version.local(workspace.context.site, workspace.now_ms, value)
         file_conflicts.keep_value(workspace.tx, row, column, ours, displaced, workspace.now_ms)
+
+
+def carry_over(workspace: Workspace, table: BoundTable, stored: StoreRow) -> Values:
+    """Return the values that a row has only under the former names of its columns."""
+    return {
+        name: store_rows.read_cell(workspace.tx, table, stored, former)
+        for name, former in workspace.bindings[table.no].renamed.items()
+        if name not in stored.values and former in stored.state.columns and former not in table.app.columns
+    }
 
 
 def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:

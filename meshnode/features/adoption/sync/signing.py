@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing, same_after_conversion, same_value
 from meshnode.features.adoption.file_conflicts import Version
@@ -146,6 +147,7 @@ class _RowSigner:
         edited = [
             name
             for name in differing(stored.values, self._base.values, self._table.app.columns)
+            if name in stored.values or name not in self._workspace.bindings[self._table.no].renamed
             if not self._provenance.is_generated(name, stored.newest([name]), stored.values.get(name))
         ]
         if edited and stored.whole:
@@ -183,8 +185,9 @@ class _RowSigner:
             self._emit(values, payload, whole=whole)
         kept = {name: value for name, value in base.kept.items() if name not in settled}
         mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
-        action = Action.FOUND if unsigned.action is Action.FOUND else Action.UPDATE
-        later = Unsigned(action, unproven=self._outcome.postponed) if self._outcome.postponed else None
+        later = (
+            Unsigned(Action.UPDATE, [], self._outcome.postponed, unsigned.exact) if self._outcome.postponed else None
+        )
         self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later)
 
     def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
@@ -253,12 +256,17 @@ class _RowSigner:
             self._outcome.postponed.append(name)
             return False
         was_input = name in self._base.values and same_after_conversion(theirs, self._base.values[name])
-        if was_input and (order is not Order.SAME or rank[SITE_OF_RANK] == workspace.context.site):
+        is_own = rank[SITE_OF_RANK] == workspace.context.site
+        if was_input and (order is not Order.SAME or is_own) and not provenance.is_outdated(name, rank, already=True):
+            self._keep_open_conflicts(name)
             return True  # this device is the first to migrate the value
         if unsigned.action is Action.FOUND:
             self._conflict(name, value, rank)
             return False
-        if same_value(value, workspace.bindings[self._table.no].fillers.get(name, ...)):
+        binding = workspace.bindings[self._table.no]
+        if order is Order.OLDER and name in binding.once_dropped and name not in self._base.values:
+            return True  # the store's value belongs to an earlier column with this name
+        if same_value(value, binding.fillers.get(name, ...)):
             return False
         if name not in self._base.values and provenance.is_filler(name, rank, theirs):
             return True
@@ -266,13 +274,31 @@ class _RowSigner:
             if not provenance.is_generated(name, rank, theirs):
                 self._conflict(name, value, rank)
             return True
-        self._doubt(name, value, Version(rank, theirs), {name: value})
+        if not (unsigned.exact and name in provenance.rewritten):
+            exact = unsigned.exact and provenance.came_with_migration(rank) and name not in binding.renamed
+            self._doubt(name, value, Version(rank, theirs), {name: value}, exact=exact)
         return False
 
     def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
-        """Return whether the event overwrote an edit from this device that its author had not received."""
+        """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
+        assert self._stored is not None
+        dropped = (each for column, each in self._stored.state.columns.items() if column not in self._table.cells)
+        is_derived = name not in self._base.values and name not in self._workspace.bindings[self._table.no].renamed
+        if is_derived and any(each > rank and each[SITE_OF_RANK] == self._workspace.context.site for each in dropped):
+            return True
+        return any(each.theirs.rank == rank for each in self._open_conflicts(name))
+
+    def _keep_open_conflicts(self, name: str) -> None:
+        """Record a cell's undecided conflicts again, because the engine ends them when the cell is written."""
+        for each in self._open_conflicts(name):
+            loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
+            if each.certain and not self._provenance.is_generated(name, loser.rank, loser.value):
+                versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.own.get(name))
+                self._outcome.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}))
+
+    def _open_conflicts(self, name: str) -> list[Conflict]:
         found = conflict_store.watched(self._workspace.tx, *self._row)
-        return any((each.column, each.theirs.rank, each.status) == (name, rank, Status.OPEN) for each in found)
+        return [each for each in found if each.column == name and each.status is Status.OPEN]
 
     def _parent_cell(
         self,
@@ -321,9 +347,11 @@ class _RowSigner:
     def _conflict(self, column: str, value: object, rank: Rank) -> None:
         self._outcome.conflicts.append((column, value, Version(rank, self._theirs(column))))
 
-    def _doubt(self, column: str | None, value: object, theirs: Version, changed: Values) -> None:
+    def _doubt(
+        self, column: str | None, value: object, theirs: Version, changed: Values, *, exact: bool = False
+    ) -> None:
         ours = Version.local(self._workspace.context.site, self._at_ms, value)
-        self._outcome.doubts.append(Doubt(self._row, column, ours, theirs, changed))
+        self._outcome.doubts.append(Doubt(self._row, column, ours, theirs, changed, exact))
 
     def _can_carry(self, column: str, value: object) -> bool:
         problem = limits.value_problem(value, len(self._row[1]) + len(column.encode()))

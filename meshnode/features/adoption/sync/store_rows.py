@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.features.adoption.file.tables import Values
@@ -18,6 +18,8 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import quote
+
+_ROWS_PER_SCAN: Final = 50_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,11 @@ class StoreRow:
         ranks = self.state.columns
         written = [ranks[name] for name in columns if name in ranks]
         return max(written) if written else min(ranks.values(), default=self.latest)
+
+    def with_earlier(self, columns: Collection[str], earlier: Values) -> StoreRow:
+        """Return the row with these columns as they were in an earlier version of it."""
+        values = {name: value for name, value in self.values.items() if name not in columns}
+        return replace(self, values={**values, **{name: earlier[name] for name in columns if name in earlier}})
 
     @property
     def latest(self) -> Rank:
@@ -90,6 +97,12 @@ def histories(tx: Tx, table_no: int, keys: Collection[bytes]) -> dict[bytes, lis
             if event.key_bytes in events:
                 events[event.key_bytes].append(event)
     return {key: sorted(found, key=lambda event: event.rank) for key, found in events.items()}
+
+
+def paged_histories(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, list[Event]]]:
+    """Yield the `histories` of more rows than fit in memory."""
+    for start in range(0, len(keys), _ROWS_PER_SCAN):
+        yield from histories(tx, table_no, set(keys[start : start + _ROWS_PER_SCAN])).items()
 
 
 def undeleted(events: Iterable[Event]) -> Values:

@@ -16,6 +16,7 @@ from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.sync import base_rows, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.repairs import carry_over
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import CLOCK_BYTES
@@ -54,21 +55,27 @@ class Visibility:
 
     def update(self, rows: Iterable[RowId]) -> None:
         """Take these rows from the store, and decide them and all that depend on them."""
-        tables = self._workspace.tables
-        place = {no: at for at, no in enumerate(tables)}
+        place = {no: at for at, no in enumerate(self._workspace.tables)}
         for row in sorted(rows, key=lambda row: place[row[0]]):
-            base = base_rows.get(self._tx, row)
-            stored = store_rows.load(self._tx, tables[row[0]], row[1])
-            if stored is not None and self._workspace.provenance(tables[row[0]]).must_wait(stored.state):
-                self.unmigrated.add(row[0])
-            elif base is None or base.unsigned is None:  # otherwise signing queues it again
-                self._waiting.pop(row, None)
-                self._decide(row, base, self._from_store(row, base, stored))
+            self._take(row)
         while self._waiting or self._refute() or self._thaw():
             waiting, self._waiting = self._waiting, {}
             for row in sorted(waiting, key=lambda row: place[row[0]]):
                 if (base := base_rows.get(self._tx, row)) is not None:
                     self._decide(row, base, base)
+
+    def _take(self, row: RowId) -> None:
+        """Decide a row from the store's version, without what the file must be migrated for."""
+        table, base = self._workspace.tables[row[0]], base_rows.get(self._tx, row)
+        stored = store_rows.load(self._tx, table, row[1])
+        if stored is not None and (later := self._workspace.provenance(table).waiting_cells(stored.state)) != []:
+            self.unmigrated.add(row[0])
+            if later is None or base is None or base.hidden in _UNFIT or not stored.whole:
+                return
+            stored = stored.with_earlier(later, base.values)
+        if base is None or base.unsigned is None:  # otherwise signing queues it again
+            self._waiting.pop(row, None)
+            self._decide(row, base, self._from_store(row, base, stored))
 
     def _refute(self) -> bool:
         """Queue the rows that were shown so that their parents could be, if those are still hidden."""
@@ -101,14 +108,16 @@ class Visibility:
         table, old = self._workspace.tables[row[0]], base or BaseRow({})
         if not stored.whole:
             return BaseRow({**old.values, **stored.values}, hidden=Hidden.INCOMPLETE, kept=old.kept)
-        outdated = self._outdated(table, old, stored)
-        values = {**stored.values, **{name: old.values[name] for name in outdated}} if outdated else stored.values
+        outdated, carried = self._outdated(table, old, stored), carry_over(self._workspace, table, stored)
+        values = stored.values
+        if outdated or carried:
+            values = {**values, **carried, **{name: old.values[name] for name in outdated}}
         written = {*differing(old.values, values, old.kept), *(values.keys() - old.values.keys())}
         kept = {name: each for name, each in old.kept.items() if name not in written}
         for name, default in table.checks.defaults.items():
             if name not in values and (table.token or table.app.columns[name].not_null):
                 kept.setdefault(name, default)
-        kept.update(self._stand_ins(table, stored, kept))
+        kept.update(self._fillers(table, {**values, **kept}))
         order = stored.newest(table.app.claimed)[:CLOCK_BYTES] if len(table.app.uniques) > 1 or not table.token else b""
         new = BaseRow(values, order=order, kept=kept, revived=stored.state.tombstone is not None, outdated=outdated)
         in_file = base is not None and not base.hidden and not differing(new.own, base.own, table.app.columns)
@@ -129,19 +138,11 @@ class Visibility:
             if name in ranks and provenance.is_outdated(name, ranks[name])
         ]
 
-    def _stand_ins(self, table: BoundTable, stored: StoreRow, kept: Values) -> Values:
-        """Return values for the columns that a row lacks because it was written before they were added or renamed."""
-        provenance = self._workspace.provenance(table)
-        values = {
-            name: provenance.fillers(name)[0]
-            for name in provenance.filled
-            if name not in stored.values and name not in kept and name in table.app.columns
-            if table.app.columns[name].not_null
-        }
-        for name, former in self._workspace.bindings[table.no].renamed.items():
-            if name not in stored.values and former in stored.state.columns and former not in table.app.columns:
-                values[name] = store_rows.read_cell(self._tx, table, stored, former)
-        return values
+    def _fillers(self, table: BoundTable, row: Values) -> Values:
+        """Return values for the required columns that a row lacks because it was written before they were added."""
+        provenance, columns = self._workspace.provenance(table), table.app.columns
+        missing = (name for name in provenance.filled if name not in row and name in columns and columns[name].not_null)
+        return {name: provenance.fillers(name)[0] for name in missing}
 
     def _decide(self, row: RowId, base: BaseRow | None, new: BaseRow | None) -> None:
         self.before.setdefault(row, base)

@@ -70,7 +70,11 @@ class Workspace:
     def provenance(self, table: BoundTable) -> Provenance:
         if table.no not in self._provenances:
             mesh = self.mesh
-            self._provenances[table.no] = Provenance(mesh.versions, mesh.table(table.schema, table.name), self._version)
+            defined, previous = (
+                mesh.table(table.schema, table.name),
+                mesh.versions.previous(self.context.site, self.file_no),
+            )
+            self._provenances[table.no] = Provenance(mesh.versions, defined, self._version, previous)
         return self._provenances[table.no]
 
     def parent_table(self, reference: Reference) -> BoundTable:
