@@ -19,6 +19,7 @@ from meshnode.features.adoption.sync.capture import Capture, VersionChanged
 from meshnode.features.adoption.sync.matching import Matcher, QuestionError
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
+from meshnode.store.tables import row_states
 from meshnode.store.tables.adopted_files import Existing, FileState, Missing
 
 PAGE_ROWS: Final = 1024
@@ -96,7 +97,10 @@ class FileReader:
         for table in session.tables:
             if scans.get(table.no) is Scan.REBUILT and session.state.missing is Missing.ASK:
                 noted = {row.key for row in app_file.noted_rows(self._db, table.app, (session.state.note or (0,))[0])}
-                missing = sum(key not in noted for _, key in self._missing(table))
+                missing, keys = 0, (encoded for encoded, key in self._missing(table) if key not in noted)
+                while page := list(islice(keys, PAGE_ROWS)):  # other devices' migrations may have deleted them already
+                    states = session.run(lambda workspace: row_states.load(workspace.tx, table.no, page))  # noqa: B023
+                    missing += len(page) - sum(not state.exists for state, _ in states.values())
                 shown = session.run(lambda workspace: base_rows.count_shown(workspace.tx, table.no))  # noqa: B023
                 if missing > max(UNCONFIRMED_DELETES, shown // 2):
                     raise QuestionError(

@@ -38,6 +38,7 @@ from meshnode.util.tasks import cancel_and_wait
 T = TypeVar("T")
 
 BACKUPS: Final = "before-adopt"  # the folder in the home
+_UNCHECKED: Final = "versions are not checked, so a data migration can apply twice: use `--version-check` before one"
 _ANSWERS: Final = {"copy": Existing.COPY, "merge": Existing.MERGE}
 
 
@@ -231,9 +232,8 @@ class AdoptionService:
         step = await follower.settle(math.inf)
         if step.is_error:
             raise StoreError(f"{path} is adopted, but cannot sync yet: {step.problem}")
-        return replace(
-            view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=follower.copy.warnings
-        )
+        warnings = [*follower.copy.warnings, *([] if proposal.options.check_versions else [_UNCHECKED])]
+        return replace(view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=warnings)
 
     async def _record(self, path: Path, request: Request) -> Follower:
         """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""

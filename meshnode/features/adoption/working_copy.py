@@ -16,7 +16,7 @@ from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.adoption.file import app_file, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.migrations import follow_up
-from meshnode.features.adoption.migrations.migration import await_version
+from meshnode.features.adoption.migrations.migration import RECENT_MS, await_version
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
@@ -97,6 +97,7 @@ class WorkingCopy:
         session = self.session
         self._preparation.run(db, self._sign_all)
         await_version(session, db)
+        version, was_behind = session.state.version, session.is_behind
         with app_file.transaction(db):
             session.verify(db)
             if session.state.awaits_peer and session.is_matching and not self._preparation.has_caught_up(db):
@@ -105,6 +106,11 @@ class WorkingCopy:
             overflowed = captured and any(
                 id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered
             )
+        if was_behind and version not in (None, session.state.version):
+            self._sign_all()
+            # Rows are about to stop waiting, but the tool may still be at work, as Django is with its permissions.
+            app_file.wait_until_quiet(db, session.host.pause, RECENT_MS / 1000)
+            return Step(more=True)
         if session.schema_generation != session.state.schema_generation:
             self._unsigned |= session.update(follow_up.retry_waiting)
         if self._sign():

@@ -186,7 +186,7 @@ def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
 def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
     """Do what `visible_side` does, for a conflict in an adopted file."""
     ours, theirs = file_sides(tx, found)
-    if found.detail.kind != file_conflicts.VALUE:
+    if found.active or found.detail.kind != file_conflicts.VALUE:
         return "ours" if (ours is found.detail.second) is found.active else "theirs", None
     sides = Side(ours.rank, ours.value), Side(theirs.rank, theirs.value)
     return visible_side(tx, SiteNumbers(), found.row, found.detail.column, *sides)

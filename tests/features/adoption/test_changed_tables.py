@@ -7,6 +7,7 @@ from meshnode.model.policy import TableClass
 from meshnode.store.tables.adopted_files import Missing
 
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
+MANY = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300) INSERT INTO t SELECT i, i FROM n"
 VERSIONS = pytest.mark.parametrize("bump", ["", "PRAGMA user_version = 1"], ids=["unversioned", "versioned"])
 
 
@@ -97,6 +98,15 @@ def test_a_renamed_column_keeps_the_edits_of_both_versions(key, bump, early, tmp
     assert (column([a, b], "content"), a.conflicts() + b.conflicts()) == (["new app", "old app", None], [])
 
 
+@VERSIONS
+def test_an_edit_that_is_found_together_with_a_rename_replaces_the_copy(bump, tmp_path):
+    a, b = notes(tmp_path)
+    run(a, "ALTER TABLE t RENAME body TO content", bump)
+    sync(a, b)
+    run(b, "UPDATE t SET body = 'typed' WHERE id = 1; ALTER TABLE t RENAME body TO content", bump)
+    assert (column([a, b], "content"), b.conflicts()) == (["typed", "two", "three"], [])
+
+
 def test_a_value_typed_right_after_a_rename_is_not_taken_for_a_copy(tmp_path):
     a, b = notes(tmp_path)
     run(a, "ALTER TABLE t RENAME body TO content; UPDATE t SET content = 'typed' WHERE id = 1")
@@ -140,8 +150,7 @@ def test_rows_that_a_rebuild_leaves_out_are_deleted(key, tmp_path):
 
 @pytest.mark.parametrize(("answer", "left"), [(Missing.DELETE, 100), (Missing.RESTORE, 300)])
 def test_a_rebuild_without_most_rows_waits_for_confirmation(answer, left, tmp_path):
-    rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300) INSERT INTO t SELECT i, i FROM n"
-    a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, body)", rows)
+    a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, body)", MANY)
     a.do(rebuild("INTEGER", "body", "* FROM t WHERE id <= 100"))
     assert "without 200 of its 300 rows" in a.settle(strict=False)
     a.restart()
@@ -153,6 +162,16 @@ def test_a_rebuild_without_most_rows_waits_for_confirmation(answer, left, tmp_pa
     sync(a, b)
     a.do(rebuild("INTEGER", "body", "* FROM t WHERE 0"))
     assert "--missing delete" in a.settle(strict=False)  # the answer was for that one rebuild
+
+
+def test_a_rebuild_that_another_device_has_confirmed_asks_nothing(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, body)", MANY)
+    migration = rebuild("INTEGER", "body", "* FROM t WHERE id <= 100") + "; PRAGMA user_version = 1"
+    a.do(migration)
+    a.adopt(missing=Missing.DELETE)
+    sync(a, b)
+    run(b, migration)
+    assert agreed([a, b], "SELECT count(*) FROM t") == [(100,)]
 
 
 def test_dropping_a_table_deletes_nothing_elsewhere(tmp_path):

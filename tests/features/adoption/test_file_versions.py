@@ -7,7 +7,6 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 
 from meshnode.features.adoption import status
 from meshnode.features.adoption.migrations import report
-from meshnode.model.conflict import Status
 
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 CENTS = "UPDATE t SET price = price * 100"
@@ -128,13 +127,26 @@ def test_the_user_can_decide_about_an_old_edit(first, price, tmp_path):
     assert (a.query(PRICES), a.conflicts()) == ([(price,), (600,)], [])
 
 
-def test_a_value_typed_while_the_node_was_stopped_is_signed_or_kept(tmp_path):
+@pytest.mark.parametrize(("first_stopped", "shown", "kept"), [(False, 123, []), (True, 500, [123])])
+def test_a_value_typed_while_the_node_was_stopped_is_signed_or_kept(first_stopped, shown, kept, tmp_path):
     a, b = shop(tmp_path)
-    migrate(a, CENTS)
+    migrate(a, CENTS, stopped=first_stopped)  # then its 500 may have been typed too
     sync(a, b)
     migrate(b, CENTS, stopped=True, then="UPDATE t SET price = 123, title = 'typed' WHERE id = 1")
-    assert agreed([a, b], "SELECT price, title FROM t WHERE id = 1") == [(500, "typed")]
-    assert [(each.detail.first.value, each.status) for each in b.conflicts()] == [(123, Status.OPEN)]
+    assert agreed([a, b], "SELECT price, title FROM t WHERE id = 1") == [(shown, "typed")]
+    assert [each.detail.first.value for each in b.conflicts()] == kept
+
+
+def test_waiting_rows_are_not_written_until_the_tool_has_finished(tmp_path):
+    a, b = shop(tmp_path)
+    after = "INSERT INTO t VALUES (3, 0, 'permission')"
+    migrate(a, CENTS)
+    a.do(after)
+    sync(a, b)
+    pauses = []
+    b.pause = lambda seconds: pauses.append(seconds) or (len(pauses) == 4 and b.do(after))
+    migrate(b, CENTS)
+    assert (len(pauses) > 4, agreed([a, b], PRICES)) == (True, [(500,), (600,), (0,)])
 
 
 def test_a_migration_made_offline_does_not_overwrite_an_edit_or_a_delete(tmp_path):

@@ -84,6 +84,10 @@ def run(folder, seed):
             app.write(device)
         elif action < 0.43:
             app.upgrade(device)
+            if random.random() < 0.5:
+                device.settle()
+            else:
+                device.restart()  # it was stopped, and will find the migration together with later typing
         elif action < 0.65:
             device.receive(
                 random.choice([each for each in members if each is not device]), random.choice([None, None, 2])

@@ -20,7 +20,7 @@ BUSY_S: Final = 1.0  # how long one attempt waits for the application's lock
 
 QUIET_S: Final = 0.25  # the usual longest pause between the transactions of a migration
 
-_BUSY_APP_S: Final = 1.5
+_BUSY_APP_S: Final = 1.0
 _BULK_NOTES: Final = 20
 _EPOCH_JULIAN_DAY: Final = 2440587.5
 _DAY_MS: Final = 86_400_000
@@ -96,14 +96,15 @@ def schema_version(db: sqlite3.Connection) -> int:
 
 def wait_until_quiet(db: sqlite3.Connection, pause: Callable[[float], None], quiet_s: float = QUIET_S) -> None:
     """Wait until nothing has been committed for `quiet_s`, but not for long after the last schema change."""
-    seen, waited_s = None, 0.0
-    while waited_s < _BUSY_APP_S:
+    seen, same_data_s, same_schema_s = None, 0.0, 0.0
+    while True:
         now = (schema_version(db), db.execute("PRAGMA main.data_version").fetchall())
-        if now == seen:
+        same_data_s = same_data_s + QUIET_S if now == seen else 0.0
+        same_schema_s = same_schema_s + QUIET_S if seen is not None and now[0] == seen[0] else 0.0
+        if same_data_s >= quiet_s or same_schema_s >= quiet_s + _BUSY_APP_S:
             return
-        pause(quiet_s)
-        waited_s = quiet_s + (waited_s if seen is not None and now[0] == seen[0] else 0)
         seen = now
+        pause(QUIET_S)
 
 
 def needs_application_code(error: sqlite3.OperationalError) -> bool:

@@ -31,10 +31,10 @@ def find_renames(
     return renames
 
 
-def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any]) -> Any:
+def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:
     """Return the value that a migration put in every row of a new column, or None if there is none.
 
-    Users may have typed into some rows since. `known` has the column's fillers on other devices.
+    Unless the column `is_fresh`, users may have typed into some rows since. `known` has its fillers on other devices.
     """
     column = quote(name)
     for value in known:
@@ -46,7 +46,7 @@ def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Seque
         return None
     (value, count), (_, runner_up) = (*found, (None, 0))[:2]
     required = table.columns[name].not_null and table.columns[name].default is None
-    if count > max(runner_up, 1) or (required and not runner_up and not known):
+    if count > max(runner_up, 1) or (is_fresh and required and not runner_up and not known):
         return value if is_small(value) else None
     return next((each for each, rows in found if each in _BLANK and rows == count), None)
 

@@ -6,15 +6,16 @@ Such a value is harmless if another device's migration produced it too. Otherwis
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.provenance import Provenance
 from meshnode.features.adoption.sync import store_rows
-from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
 from meshnode.store.tables.pending_rows import RowId
@@ -30,11 +31,13 @@ class Doubt(NamedTuple):
     ours: Version
     theirs: Version
     changed: Values  # the values that the migration or a user changed
+    contests: bool = False  # `ours` is in the file, and may replace `theirs`
+    before: Any = None  # what the file had in the cell before
     exact: bool = False  # both values came with migrations, and the node saw this one run
 
 
 def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChange]:
-    """Record the real conflicts, and yield the writes that carry a later edit over to a renamed column."""
+    """Record the real conflicts, and yield the writes that let an edit replace what a migration made."""
     exact = Counter((each.row[0], each.column) for each in doubts if each.exact)
     by_table: dict[int, dict[bytes, list[Doubt]]] = {}
     for each in doubts:
@@ -47,24 +50,56 @@ def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChang
 
 
 def _settle(workspace: Workspace, table: BoundTable, doubt: Doubt, events: Sequence[Event]) -> Iterator[LocalChange]:
-    binding, provenance = workspace.bindings[table.no], workspace.provenance(table)
-
-    def is_explained(name: str, value: Any) -> bool:
-        migrated = (each for rank, each in _writes(events, name) if provenance.came_with_migration(rank))
-        carried = (each for _, each in _writes(events, binding.renamed.get(name))[: None if deleted else -1])
-        return any(same_value(value, each) for each in (*migrated, *carried, binding.fillers.get(name, ...)))
-
-    deleted = doubt.column is None
-    harmless = all(is_explained(name, value) for name, value in doubt.changed.items())
-    old = _writes(events, binding.renamed.get(doubt.column or ""))
-    if doubt.column is not None and old and same_value(old[-1].value, doubt.ours.value):
-        is_copy = any(same_value(doubt.theirs.value, each) for _, each in old[:-1])
-        is_stale = is_copy and provenance.came_with_migration(doubt.theirs.rank)
-        if is_stale or old[-1].rank > doubt.theirs.rank:
+    history = _History(workspace.provenance(table), workspace.bindings[table.no], events)
+    harmless = all(history.explains(name, value) for name, value in doubt.changed.items())
+    if doubt.column is not None and doubt.contests:
+        replaces = history.replaces_copy(doubt) or (not harmless and history.replaces_rewrite(doubt))
+        if replaces or history.is_later_edit(doubt):
             yield table.change(events[-1].key or {}, {doubt.column: doubt.ours.value})
-            harmless = is_stale
+            harmless = replaces
     if not harmless:
         file_conflicts.keep_value(workspace.tx, doubt.row, doubt.column, doubt.ours, doubt.theirs, workspace.now_ms)
+
+
+class _History:
+    """The logged events of one row."""
+
+    def __init__(self, provenance: Provenance, binding: Binding, events: Sequence[Event]) -> None:
+        self._provenance = provenance
+        self._binding = binding
+        self._events = events
+
+    def explains(self, column: str, value: Any) -> bool:
+        """Return whether a value is the column's filler, another migration's result, or from before a rename."""
+        migrated = (each for rank, each in self._writes(column) if self._provenance.came_with_migration(rank))
+        carried = (each for _, each in self._former_writes(column))
+        return _is_among(value, (*migrated, *carried, self._binding.fillers.get(column, ...)))
+
+    def replaces_copy(self, doubt: Doubt) -> bool:
+        """Return whether the mesh's value was merely copied from a renamed column, and the file's is newer."""
+        old = [value for _, value in self._former_writes(doubt.column)]
+        is_copy = _is_among(doubt.theirs.value, old) and self._provenance.came_with_migration(doubt.theirs.rank)
+        return is_copy and (same_value(doubt.ours.value, old[-1]) or not _is_among(doubt.ours.value, old))
+
+    def replaces_rewrite(self, doubt: Doubt) -> bool:
+        """Return whether another migration turned the same value into something else, so that a user typed this one."""
+        column, rank = doubt.column or "", doubt.theirs.rank
+        inputs = [value for earlier, value in self._writes(column) if earlier < rank]
+        same_input = bool(inputs) and same_value(inputs[-1], doubt.before)
+        return same_input and self._provenance.is_generated(column, rank, doubt.theirs.value)
+
+    def is_later_edit(self, doubt: Doubt) -> bool:
+        """Return whether the file's value was written under the column's former name, after the mesh's value."""
+        old = self._former_writes(doubt.column)
+        return bool(old) and same_value(old[-1].value, doubt.ours.value) and old[-1].rank > doubt.theirs.rank
+
+    def _former_writes(self, column: str | None) -> list[_Write]:
+        return self._writes(self._binding.renamed.get(column or ""))
+
+    def _writes(self, column: str | None) -> list[_Write]:
+        return [
+            _Write(each.rank, each.columns[column]) for each in self._events if each.columns and column in each.columns
+        ]
 
 
 class _Write(NamedTuple):
@@ -72,5 +107,5 @@ class _Write(NamedTuple):
     value: Any
 
 
-def _writes(events: Sequence[Event], column: str | None) -> list[_Write]:
-    return [_Write(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
+def _is_among(value: Any, values: Iterable[Any]) -> bool:
+    return any(same_value(value, each) for each in values)

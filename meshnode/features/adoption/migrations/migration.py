@@ -14,7 +14,7 @@ from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.base_rows import Action
-from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.schema_records import VersionChange
 from meshnode.store.tables.adopted_files import FileState
@@ -62,7 +62,11 @@ class Migration:
         if not (self.changes_version and session.saw_migration):
             return False
         is_prompt = session.now_ms - (app_file.first_note_ms(db, after) or session.now_ms) < _PROMPT_MS
-        return is_prompt and not any(app_file.has_repeated_notes(db, table.app, after) for table in session.tables)
+        # The notes of a table that has lost its triggers are from before the migration.
+        watched = {each.app.number for each in session.tables if session.bindings[each.no].scan is not Scan.REBUILT}
+        if not (is_prompt and app_file.noted_tables(db, after) <= watched):
+            return False
+        return not any(app_file.has_repeated_notes(db, table.app, after) for table in session.tables)
 
     def finish(self, workspace: Workspace, state: FileState) -> None:
         """Make the snapshot's version the file's, and publish it before any event is signed at it."""
@@ -91,7 +95,8 @@ class Migration:
             name: filler
             for name in binding.added
             if name not in renamed and name not in binding.renamed
-            if (filler := columns.find_filler(self._db, table.app, name, known[name])) is not None
+            if (filler := columns.find_filler(self._db, table.app, name, known[name], is_fresh=session.saw_migration))
+            is not None
         }
         after = replace(binding, renamed={**binding.renamed, **renamed}, fillers={**binding.fillers, **fillers})
         session.update(lambda workspace, _state: bindings.save(workspace.tx, table.no, session.file_no, after))

@@ -5,6 +5,7 @@ docs/working-copies.md has the rules that use these answers.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any
 
 from meshnode.features.adoption.file.tables import same_value
@@ -51,6 +52,10 @@ class Provenance:
             and compare(rewrite, self._previous if already else self._own) in (Order.OLDER, Order.SAME)
             for rewrite in self._table.rewritten_by.get(column, ())
         )
+
+    def has_just_rewritten(self, rewritten_by: Collection[bytes]) -> bool:
+        """Return whether the file's latest migration is among those that rewrote a column here."""
+        return self._own is not None and self._own.id in rewritten_by
 
     def came_with_migration(self, rank: Rank) -> bool:
         """Return whether an event was captured together with a migration. It may still be something a user typed."""

@@ -12,7 +12,9 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import AdoptedFile
 
-_ESCAPE: Final = "if the versions are compatible, run `meshnode adopt` again with `--no-version-check`"
+_ESCAPE: Final = (
+    "only if both versions store the same data in the same way, run `meshnode adopt` again with `--no-version-check`"
+)
 _TEXTS: Final = {
     Order.NEWER: "{device} has version {theirs} and this file has {ours}: its changes wait until the application is "
     "upgraded on this device",
@@ -43,5 +45,5 @@ def version_differences(tx: Tx, file: AdoptedFile) -> list[str]:
         if other in active and other != site
     ]
     if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
-        texts.append(f"some changes were written at a version after {own.label}, and wait for it; {_ESCAPE}")
+        texts.append(f"some changes were written at a version after {own.label}, and wait until this file has it")
     return texts

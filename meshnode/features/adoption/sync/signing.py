@@ -1,8 +1,4 @@
-"""Turn captured changes into events.
-
-The store may have received events for a row since the file last saw it. The captured change is signed after those, so
-the engine cannot tell that they are concurrent. The later write wins here instead, and the other becomes a conflict.
-"""
+"""Turn captured changes into events."""
 
 from __future__ import annotations
 
@@ -13,22 +9,18 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
-from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Reference, Values, differing, same_after_conversion, same_value
+from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations import doubts
 from meshnode.features.adoption.migrations.doubts import Doubt
-from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import base_rows, limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync.contest import Contest, Losers
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
-from meshnode.model.conflict import SITE_OF_RANK, Status
-from meshnode.model.hlc import Rank
-from meshnode.model.tokens import without_internal
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.log import held
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.pending_rows import RowId
@@ -85,7 +77,7 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
     outcome = _Outcome(base)
     if base is not None and base.unsigned is not None:
         outcome = _RowSigner(workspace, table, row, base, at_ms).decide(base.unsigned)
-    if (outcome.changes or outcome.doubts) and not allowed:
+    if (outcome.changes or outcome.losers.doubts) and not allowed:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
         if not workspace.context.env.writes_paused():
@@ -96,8 +88,8 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
     if outcome.base is not None and outcome.base.unsigned is not None:
         workspace.enqueue(row, Queue.WAITING, at_ms)
     pending_rows.add(tx, [row])
-    found += outcome.doubts
-    for column, ours, theirs in outcome.conflicts:
+    found += outcome.losers.doubts
+    for column, ours, theirs in outcome.losers.conflicts:
         file_conflicts.keep_value(
             tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
         )
@@ -108,9 +100,7 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
 class _Outcome:
     base: BaseRow | None
     changes: list[LocalChange] = field(default_factory=list)
-    conflicts: list[tuple[str | None, object, Version]] = field(default_factory=list)  # column, our value, the mesh's
-    doubts: list[Doubt] = field(default_factory=list)
-    postponed: list[str] = field(default_factory=list)  # columns to compare once the file has been migrated further
+    losers: Losers = field(default_factory=Losers)
 
 
 class _RowSigner:
@@ -121,10 +111,9 @@ class _RowSigner:
         self._table = table
         self._row = row
         self._base = base
-        self._at_ms = at_ms
         self._stored = store_rows.load(workspace.tx, table, row[1])
-        self._provenance = workspace.provenance(table)
         self._outcome = _Outcome(None)
+        self._at_ms = at_ms
 
     def decide(self, unsigned: Unsigned) -> _Outcome:
         workspace, table = self._workspace, self._table
@@ -144,17 +133,8 @@ class _RowSigner:
         stored = self._stored
         if stored is None or not stored.state.exists:
             return
-        edited = [
-            name
-            for name in differing(stored.values, self._base.values, self._table.app.columns)
-            if name in stored.values or name not in self._workspace.bindings[self._table.no].renamed
-            if not self._provenance.is_generated(name, stored.newest([name]), stored.values.get(name))
-        ]
-        if edited and stored.whole:
-            rank = stored.newest(edited)
-            self._outcome.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
-            if written_ms(rank) > self._at_ms:
-                return
+        if not self._contest(stored).delete_wins():
+            return
         self._outcome.changes += [self._table.change(each, None) for each in (self._base.values, *self._duplicates())]
 
     def _write(self, unsigned: Unsigned) -> None:
@@ -174,7 +154,7 @@ class _RowSigner:
             payload, settled = self._whole_row(unsigned, own, carried), carried
         values = {**base.values, **{name: own.get(name) for name in settled}}
         if stored is not None and not whole:  # a checkout keeps a local value until the store's changes
-            local = (name for name in read if name not in settled and name not in self._outcome.postponed)
+            local = (name for name in read if name not in settled and name not in self._outcome.losers.postponed)
             values.update({name: stored.values[name] for name in local if name in stored.values})
         if payload is not None:
             for reference, parent in parents.items():
@@ -186,7 +166,9 @@ class _RowSigner:
         kept = {name: value for name, value in base.kept.items() if name not in settled}
         mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
         later = (
-            Unsigned(Action.UPDATE, [], self._outcome.postponed, unsigned.exact) if self._outcome.postponed else None
+            Unsigned(Action.UPDATE, [], self._outcome.losers.postponed, unsigned.exact)
+            if self._outcome.losers.postponed
+            else None
         )
         self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later)
 
@@ -195,24 +177,11 @@ class _RowSigner:
         table, stored = self._table, self._stored
         if stored is not None and stored.whole:
             for name in differing(stored.values, self._base.values, differing(stored.values, own, carried)):
-                self._conflict(name, own.get(name), stored.newest([name]))
-        elif stored is not None and self._yields_to_delete(unsigned, stored, {name: own.get(name) for name in carried}):
+                self._contest(stored).record(name, own.get(name), stored.newest([name]))
+        elif stored is not None and not self._contest(stored).row_wins(unsigned, {k: own.get(k) for k in carried}):
             return None
         explicit = table.checks.defaults if table.token else ()  # a null that is left out would show as the default
         return {name: own.get(name) for name in carried if own.get(name) is not None or name in explicit}
-
-    def _yields_to_delete(self, unsigned: Unsigned, stored: StoreRow, row: Values) -> bool:
-        """Return whether the store's delete of the row wins, and record the conflict if there is one."""
-        tombstone = stored.state.tombstone or stored.latest
-        if unsigned.action is Action.FOUND or (unsigned.action is Action.UPDATE and unsigned.written):
-            self._outcome.conflicts.append((None, row, Version(tombstone, None)))
-            return unsigned.action is Action.FOUND or written_ms(tombstone) > self._at_ms
-        is_seed = unsigned.unproven and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
-        if unsigned.action is not Action.UPDATE and not (unsigned.action is Action.INSERT and is_seed):
-            return False
-        if changed := {name: row[name] for name in unsigned.unproven if row.get(name) is not None}:
-            self._doubt(None, row, Version(tombstone, None), changed)
-        return True
 
     def _changed_cells(
         self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]
@@ -230,75 +199,15 @@ class _RowSigner:
                 defaults.append(name)
                 continue
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
-            if rank is None or (
-                self._found_wins(unsigned, name, value, rank) if unproven else self._edit_wins(name, value, rank)
-            ):
+            if rank is None or self._contest(stored).cell_wins(unsigned, name, value, rank):
                 payload[name] = value
-        return payload, [name for name in carried if name not in defaults and name not in self._outcome.postponed]
+        return payload, [
+            name for name in carried if name not in defaults and name not in self._outcome.losers.postponed
+        ]
 
     def _shows_default(self, name: str, value: Any) -> bool:
         is_carried_over = name in self._workspace.bindings[self._table.no].renamed
         return same_value(value, self._table.checks.defaults.get(name)) and not is_carried_over
-
-    def _edit_wins(self, name: str, value: Any, rank: Rank) -> bool:
-        """Decide between a user's edit and the store's value."""
-        theirs = self._theirs(name)
-        if same_value(theirs, self._base.values.get(name)) or self._provenance.is_generated(name, rank, theirs):
-            return True
-        self._conflict(name, value, rank)
-        return written_ms(rank) <= self._at_ms
-
-    def _found_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
-        """Decide between the store's value and one that may be outdated or come from a migration."""
-        workspace, provenance, theirs = self._workspace, self._provenance, self._theirs(name)
-        order = provenance.order(rank)
-        if order.is_ahead:
-            self._outcome.postponed.append(name)
-            return False
-        was_input = name in self._base.values and same_after_conversion(theirs, self._base.values[name])
-        is_own = rank[SITE_OF_RANK] == workspace.context.site
-        if was_input and (order is not Order.SAME or is_own) and not provenance.is_outdated(name, rank, already=True):
-            self._keep_open_conflicts(name)
-            return True  # this device is the first to migrate the value
-        if unsigned.action is Action.FOUND:
-            self._conflict(name, value, rank)
-            return False
-        binding = workspace.bindings[self._table.no]
-        if order is Order.OLDER and name in binding.once_dropped and name not in self._base.values:
-            return True  # the store's value belongs to an earlier column with this name
-        if same_value(value, binding.fillers.get(name, ...)):
-            return False
-        if name not in self._base.values and provenance.is_filler(name, rank, theirs):
-            return True
-        if provenance.came_with_migration(rank) and self._has_unseen_edit(name, rank):
-            if not provenance.is_generated(name, rank, theirs):
-                self._conflict(name, value, rank)
-            return True
-        if not (unsigned.exact and name in provenance.rewritten):
-            exact = unsigned.exact and provenance.came_with_migration(rank) and name not in binding.renamed
-            self._doubt(name, value, Version(rank, theirs), {name: value}, exact=exact)
-        return False
-
-    def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
-        """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
-        assert self._stored is not None
-        dropped = (each for column, each in self._stored.state.columns.items() if column not in self._table.cells)
-        is_derived = name not in self._base.values and name not in self._workspace.bindings[self._table.no].renamed
-        if is_derived and any(each > rank and each[SITE_OF_RANK] == self._workspace.context.site for each in dropped):
-            return True
-        return any(each.theirs.rank == rank for each in self._open_conflicts(name))
-
-    def _keep_open_conflicts(self, name: str) -> None:
-        """Record a cell's undecided conflicts again, because the engine ends them when the cell is written."""
-        for each in self._open_conflicts(name):
-            loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
-            if each.certain and not self._provenance.is_generated(name, loser.rank, loser.value):
-                versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.own.get(name))
-                self._outcome.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}))
-
-    def _open_conflicts(self, name: str) -> list[Conflict]:
-        found = conflict_store.watched(self._workspace.tx, *self._row)
-        return [each for each in found if each.column == name and each.status is Status.OPEN]
 
     def _parent_cell(
         self,
@@ -340,18 +249,8 @@ class _RowSigner:
         """Return the hidden rows that this one stands for. They get the same writes, so that they stay equal to it."""
         return [row.values for _, row in base_rows.rows_with(self._workspace.tx, *self._row, Role.DUPLICATE)]
 
-    def _theirs(self, column: str) -> Any:
-        assert self._stored is not None
-        return self._stored.values.get(column)
-
-    def _conflict(self, column: str, value: object, rank: Rank) -> None:
-        self._outcome.conflicts.append((column, value, Version(rank, self._theirs(column))))
-
-    def _doubt(
-        self, column: str | None, value: object, theirs: Version, changed: Values, *, exact: bool = False
-    ) -> None:
-        ours = Version.local(self._workspace.context.site, self._at_ms, value)
-        self._outcome.doubts.append(Doubt(self._row, column, ours, theirs, changed, exact))
+    def _contest(self, stored: StoreRow) -> Contest:
+        return Contest(self._workspace, self._row, self._base, stored, self._at_ms, self._outcome.losers)
 
     def _can_carry(self, column: str, value: object) -> bool:
         problem = limits.value_problem(value, len(self._row[1]) + len(column.encode()))

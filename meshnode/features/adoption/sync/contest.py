@@ -1,0 +1,148 @@
+"""Decide between a captured change and the store's version of the row (docs/working-copies.md).
+
+The store may have received events for a row since the file last saw it. The captured change is signed after those, so
+the engine cannot tell that they are concurrent. One of them wins here instead, and the other becomes a conflict.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.features.adoption.file.tables import Values, differing, same_after_conversion, same_value
+from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.doubts import Doubt
+from meshnode.features.adoption.migrations.versions import Order
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
+from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK, Status
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.tables.pending_rows import RowId
+
+
+@dataclass(slots=True)
+class Losers:
+    """The values of one row that lost, or may yet."""
+
+    conflicts: list[tuple[str | None, object, Version]] = field(default_factory=list)  # column, our value, the mesh's
+    doubts: list[Doubt] = field(default_factory=list)
+    postponed: list[str] = field(default_factory=list)  # columns to compare once the file has been migrated further
+
+
+class Contest:
+    """The decisions about one row, which was changed at `at_ms`. What loses is added to `losers`."""
+
+    def __init__(
+        self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, at_ms: int, losers: Losers
+    ) -> None:
+        self._tx, self._site = workspace.tx, workspace.context.site
+        self._row, self._base, self._stored, self._at_ms, self._losers = row, base, stored, at_ms, losers
+        self._table, self._binding = workspace.tables[row[0]], workspace.bindings[row[0]]
+        self._provenance = workspace.provenance(self._table)
+
+    def delete_wins(self) -> bool:
+        """Return whether the file's delete beats the edits that it has not seen."""
+        stored = self._stored
+        edited = [
+            name
+            for name in differing(stored.values, self._base.values, self._table.app.columns)
+            if name in stored.values or name not in self._binding.renamed
+            if not self._provenance.is_generated(name, stored.newest([name]), stored.values.get(name))
+        ]
+        if not (edited and stored.whole):
+            return True
+        rank = stored.newest(edited)
+        self._losers.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
+        return written_ms(rank) <= self._at_ms
+
+    def row_wins(self, unsigned: Unsigned, row: Values) -> bool:
+        """Return whether the file's row beats the store's delete."""
+        tombstone = self._stored.state.tombstone or self._stored.latest
+        if unsigned.action is Action.FOUND or (unsigned.action is Action.UPDATE and unsigned.written):
+            self._losers.conflicts.append((None, row, Version(tombstone, None)))
+            return unsigned.action is Action.UPDATE and written_ms(tombstone) <= self._at_ms
+        is_seed = unsigned.unproven and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
+        if unsigned.action is not Action.UPDATE and not (unsigned.action is Action.INSERT and is_seed):
+            return True
+        if changed := {name: row[name] for name in unsigned.unproven if row.get(name) is not None}:
+            self._losers.doubts.append(Doubt(self._row, None, self._ours(row), Version(tombstone, None), changed))
+        return False
+
+    def cell_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
+        """Return whether the file's value beats the store's, which has this rank."""
+        theirs = self._stored.values.get(name)
+        if name in unsigned.unproven:
+            return self._unproven_wins(unsigned, name, value, rank)
+        if same_value(theirs, self._base.values.get(name)) or self._provenance.is_generated(name, rank, theirs):
+            return True
+        self.record(name, value, rank)
+        return written_ms(rank) <= self._at_ms
+
+    def record(self, name: str, value: Any, rank: Rank) -> None:
+        """Record a conflict between the file's value and the store's."""
+        self._losers.conflicts.append((name, value, Version(rank, self._stored.values.get(name))))
+
+    def _unproven_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
+        """Decide about a value that may be outdated, or may come from a migration."""
+        provenance, binding, theirs = self._provenance, self._binding, self._stored.values.get(name)
+        order, is_new = provenance.order(rank), name not in self._base.values
+        if order.is_ahead:
+            self._losers.postponed.append(name)
+            return False
+        if self._is_first_to_migrate(name, rank):
+            self._keep_open_conflicts(name)
+            return True
+        if unsigned.action is Action.FOUND:
+            self.record(name, value, rank)
+            return False
+        if is_new and order is Order.OLDER and name in binding.once_dropped:
+            return True  # the store's value belongs to an earlier column with this name
+        if same_value(value, binding.fillers.get(name, ...)):
+            return False
+        if is_new and provenance.is_filler(name, rank, theirs):
+            return True
+        with_migration = provenance.came_with_migration(rank)
+        if with_migration and self._has_unseen_edit(name, rank):
+            if not provenance.is_generated(name, rank, theirs):
+                self.record(name, value, rank)
+            return True
+        if not (unsigned.exact and provenance.has_just_rewritten(binding.rewritten_by.get(name, ()))):
+            exact = unsigned.exact and with_migration and name not in binding.renamed
+            doubt = Doubt(self._row, name, self._ours(value), Version(rank, theirs), {name: value})
+            self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name), exact=exact))
+        return False
+
+    def _is_first_to_migrate(self, name: str, rank: Rank) -> bool:
+        """Return whether the store still has the value that this file's migration started from."""
+        before, provenance = self._base.values, self._provenance
+        if name not in before or not same_after_conversion(self._stored.values.get(name), before[name]):
+            return False
+        is_migrated = provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
+        return not is_migrated and not provenance.is_outdated(name, rank, already=True)
+
+    def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
+        """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
+        dropped = (each for column, each in self._stored.state.columns.items() if column not in self._table.cells)
+        is_derived = name not in self._base.values and name not in self._binding.renamed
+        if is_derived and any(each > rank and each[SITE_OF_RANK] == self._site for each in dropped):
+            return True
+        return any(each.theirs.rank == rank for each in self._open_conflicts(name))
+
+    def _keep_open_conflicts(self, name: str) -> None:
+        """Record a cell's undecided conflicts again, because the engine ends them when the cell is written."""
+        for each in self._open_conflicts(name):
+            loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
+            if each.certain and not self._provenance.is_generated(name, loser.rank, loser.value):
+                versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.own.get(name))
+                self._losers.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}))
+
+    def _open_conflicts(self, name: str) -> list[Conflict]:
+        found = conflict_store.watched(self._tx, *self._row)
+        return [each for each in found if each.column == name and each.status is Status.OPEN]
+
+    def _ours(self, value: Any) -> Version:
+        return Version.local(self._site, self._at_ms, value)
