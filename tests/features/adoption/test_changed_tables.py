@@ -99,6 +99,18 @@ def test_a_renamed_column_keeps_the_edits_of_both_versions(key, bump, early, tmp
 
 
 @VERSIONS
+def test_concurrent_edits_under_the_old_and_the_new_name_are_a_conflict(bump, tmp_path):
+    a, b = notes(tmp_path)
+    run(a, "ALTER TABLE t RENAME body TO content", bump)
+    run(b, "UPDATE t SET body = 'old app' WHERE id = 1")
+    run(a, "UPDATE t SET content = 'new app' WHERE id = 1")
+    sync(a, b)
+    run(b, "ALTER TABLE t RENAME body TO content", bump)
+    assert column([a, b], "content") == ["new app", "two", "three"]
+    assert [{each.detail.first.value, each.detail.second.value} for each in b.conflicts()] == [{"old app", "new app"}]
+
+
+@VERSIONS
 def test_an_edit_that_is_found_together_with_a_rename_replaces_the_copy(bump, tmp_path):
     a, b = notes(tmp_path)
     run(a, "ALTER TABLE t RENAME body TO content", bump)

@@ -51,7 +51,9 @@ def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChang
 
 def _settle(workspace: Workspace, table: BoundTable, doubt: Doubt, events: Sequence[Event]) -> Iterator[LocalChange]:
     history = _History(workspace.provenance(table), workspace.bindings[table.no], events)
-    harmless = all(history.explains(name, value) for name, value in doubt.changed.items())
+    harmless = all(
+        history.explains(name, value, is_deleted=doubt.column is None) for name, value in doubt.changed.items()
+    )
     if doubt.column is not None and doubt.contests:
         replaces = history.replaces_copy(doubt) or (not harmless and history.replaces_rewrite(doubt))
         if replaces or history.is_later_edit(doubt):
@@ -69,10 +71,13 @@ class _History:
         self._binding = binding
         self._events = events
 
-    def explains(self, column: str, value: Any) -> bool:
-        """Return whether a value is the column's filler, another migration's result, or from before a rename."""
+    def explains(self, column: str, value: Any, *, is_deleted: bool) -> bool:
+        """Return whether a value is the column's filler, another migration's result, or was replaced before a rename.
+
+        The engine compares the last write under a former name with a delete, but not with writes under the new name.
+        """
         migrated = (each for rank, each in self._writes(column) if self._provenance.came_with_migration(rank))
-        carried = (each for _, each in self._former_writes(column))
+        carried = (each for _, each in self._former_writes(column)[: None if is_deleted else -1])
         return _is_among(value, (*migrated, *carried, self._binding.fillers.get(column, ...)))
 
     def replaces_copy(self, doubt: Doubt) -> bool:
