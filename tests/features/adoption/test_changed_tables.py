@@ -127,6 +127,20 @@ def test_a_value_typed_right_after_a_rename_is_not_taken_for_a_copy(tmp_path):
     assert column([a, b], "content") == ["typed", "two", "three"]
 
 
+def test_a_filler_yields_to_an_edit_that_arrived_while_the_row_was_incomplete(tmp_path):
+    a, b, c = members = notes(tmp_path, count=3)
+    for device in members:
+        run(device, "ALTER TABLE t ADD state NOT NULL DEFAULT 'draft'")
+    run(a, "DELETE FROM t WHERE id = 1")
+    run(b, "UPDATE t SET state = 'typed' WHERE id = 1")
+    c.receive(a)
+    c.receive(b)
+    c.settle()
+    run(b, "UPDATE t SET body = 'whole again' WHERE id = 1")
+    sync(*members)
+    assert column(members, "state") == ["typed", "draft", "draft"]
+
+
 def test_a_row_that_was_hidden_during_a_rename_keeps_its_value(tmp_path):
     a, b = notes(tmp_path, "INTEGER")
     for device in (a, b):

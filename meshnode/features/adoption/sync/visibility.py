@@ -107,13 +107,13 @@ class Visibility:
             return None
         table, old = self._workspace.tables[row[0]], base or BaseRow({})
         if not stored.whole:
-            return BaseRow({**old.values, **stored.values}, hidden=Hidden.INCOMPLETE, kept=old.kept)
+            remains = {**old.values, **stored.values}
+            return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
         outdated, carried = self._outdated(table, old, stored), carry_over(self._workspace, table, stored)
         values = stored.values
         if outdated or carried:
             values = {**values, **carried, **{name: old.values[name] for name in outdated}}
-        written = {*differing(old.values, values, old.kept), *(values.keys() - old.values.keys())}
-        kept = {name: each for name, each in old.kept.items() if name not in written}
+        kept = _still_kept(old, values)
         for name, default in table.checks.defaults.items():
             if name not in values and (table.token or table.app.columns[name].not_null):
                 kept.setdefault(name, default)
@@ -272,6 +272,12 @@ class Visibility:
 
 def _is_nullable(table: BoundTable, reference: Reference) -> bool:
     return all(name in table.app.columns for name in reference.columns)
+
+
+def _still_kept(base: BaseRow, values: Values) -> Values:
+    """Return the file's own values in the cells that the store has not written since."""
+    written = {*differing(base.values, values, base.kept), *(values.keys() - base.values.keys())}
+    return {name: each for name, each in base.kept.items() if name not in written}
 
 
 def _outranks(table: BoundTable, one: tuple[bytes, BaseRow], other: tuple[bytes, BaseRow]) -> bool:
