@@ -16,12 +16,12 @@ from meshnode.features.adoption.migrations.versions import Version, version_of
 from meshnode.features.adoption.sync import checkout
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
 from meshnode.features.adoption.sync.matching import QuestionError
-from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import FileVersion
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position
+from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Queue
 from meshnode.store.tables.definition import quote
 
 T = TypeVar("T")

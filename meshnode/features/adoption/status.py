@@ -12,7 +12,7 @@ from meshnode.features.adoption.file import app_file, ledgers, schema, setup
 from meshnode.features.adoption.migrations.report import version_differences
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables.adopted_files import AdoptedFile, Queue
 from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
@@ -102,7 +102,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         schema=file.options.schema,
         tables=[name for name in file.options.tables if name not in file.state.local],
         local=file.state.local,
-        unsigned=count("SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue <> 3"),  # 3 is Queue.WAITING
+        unsigned=count(f"SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue <> {Queue.WAITING}"),  # noqa: S608
         pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}"),  # noqa: S608
         problem=file.state.problem,
         versions=version_differences(tx, file),

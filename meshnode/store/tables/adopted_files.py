@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -32,6 +32,15 @@ class Existing(StrEnum):
     REPLACED = "replaced"  # a file that was never adopted has taken the place of the adopted one
     RELEASED = "released"  # a copy that was written without capture triggers
     CURRENT = "current"  # the file that the store was just moved out of
+
+
+class Queue(IntEnum):
+    """When an unsigned row is signed."""
+
+    FOUND = 0  # existing rows, a page at a time
+    WRITTEN = 1  # captured writes, all in one changeset
+    DEFERRED = 2  # once this device may write
+    WAITING = 3  # once the file has the version at which the store's row was written
 
 
 class Missing(StrEnum):

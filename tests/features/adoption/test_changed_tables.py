@@ -127,6 +127,17 @@ def test_a_value_typed_right_after_a_rename_is_not_taken_for_a_copy(tmp_path):
     assert column([a, b], "content") == ["typed", "two", "three"]
 
 
+def test_an_edit_under_the_old_name_survives_two_migrations_that_another_device_ran_together(tmp_path):
+    a, b = notes(tmp_path)
+    steps = "ALTER TABLE t RENAME body TO content; PRAGMA user_version = 1", "PRAGMA user_version = 2"
+    run(a, *steps)
+    sync(a, b)
+    run(b, "UPDATE t SET body = 'typed' WHERE id < 3")
+    for step in steps:
+        run(b, step)
+    assert column([a, b], "content") == ["typed", "typed", "three"]
+
+
 def test_a_filler_yields_to_an_edit_that_arrived_while_the_row_was_incomplete(tmp_path):
     a, b, c = members = notes(tmp_path, count=3)
     for device in members:

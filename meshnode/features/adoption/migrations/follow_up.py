@@ -11,10 +11,10 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.migrations.provenance import Provenance
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
-from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
 from meshnode.store.tables import pending_rows
-from meshnode.store.tables.adopted_files import FileState
+from meshnode.store.tables.adopted_files import FileState, Queue
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"

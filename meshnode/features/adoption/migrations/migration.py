@@ -107,12 +107,12 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: Version) 
     binding, changed = workspace.bindings[table.no], Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            changed.update(name for name in base.unsigned.unproven if name not in binding.added)
+            changed.update(set(base.unsigned.unproven).difference(binding.added, base.unsigned.postponed))
     if changed:
         least = min(2, base_rows.count_shown(workspace.tx, table.no))
         rewritten = {
             name: [*binding.rewritten_by.get(name, []), version.id][-_REWRITES_KEPT:]
-            for name, rows in changed.items()
+            for name, rows in sorted(changed.items())
             if rows >= least
         }
         after = replace(binding, rewritten_by={**binding.rewritten_by, **rewritten})

@@ -47,6 +47,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     written: list[str] = []
     unproven: list[str] = []  # columns that may be outdated rather than written, so the mesh's value wins
     exact: bool = False  # only migrations have changed those columns
+    postponed: list[str] = []  # those of them that an earlier migration changed, and the latest did not
 
 
 class Role(IntEnum):

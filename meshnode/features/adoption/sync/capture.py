@@ -18,8 +18,9 @@ from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import pending_rows
+from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.token_keys import birth_token
 
@@ -122,6 +123,7 @@ class Capture:
                 exact=self._migration is not None
                 and self._migration.exact
                 and (unsigned.exact or not unsigned.unproven),
+                postponed=[name for name in unsigned.postponed if name not in changed],
             )
         if changed or after != before:
             self._save((table.no, found[0]), before, after, note.written_ms)

@@ -110,7 +110,7 @@ class Contest:
             if not provenance.is_generated(name, rank, theirs):
                 self.record(name, value, rank)
             return True
-        if not (unsigned.exact and provenance.has_just_rewritten(binding.rewritten_by.get(name, ()))):
+        if is_new or not (unsigned.exact and provenance.has_just_rewritten(binding.rewritten_by.get(name, ()))):
             exact = unsigned.exact and with_migration and name not in binding.renamed
             doubt = Doubt(self._row, name, self._ours(value), Version(rank, theirs), {name: value})
             self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name), exact=exact))

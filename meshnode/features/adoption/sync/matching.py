@@ -24,11 +24,11 @@ from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, U
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capture import is_trackable, mesh_key, new_base
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
-from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
 from meshnode.store.log import removed_ranges
 from meshnode.store.tables import token_keys
-from meshnode.store.tables.adopted_files import Existing, FileState
+from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
 
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode

@@ -19,10 +19,11 @@ from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Uns
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
 from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.log import held
 from meshnode.store.tables import pending_rows
+from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 
 UNSIGNED: Final = "unsigned"
@@ -165,11 +166,8 @@ class _RowSigner:
             self._emit(values, payload, whole=whole)
         kept = {name: value for name, value in base.kept.items() if name not in settled}
         mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
-        later = (
-            Unsigned(Action.UPDATE, [], self._outcome.losers.postponed, unsigned.exact)
-            if self._outcome.losers.postponed
-            else None
-        )
+        postponed = self._outcome.losers.postponed
+        later = Unsigned(Action.UPDATE, [], postponed, unsigned.exact, postponed) if postponed else None
         self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later)
 
     def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from enum import IntEnum
 from typing import Any
 
 from meshnode.engine.core.context import Context
@@ -17,16 +16,8 @@ from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
-
-
-class Queue(IntEnum):
-    """When an unsigned row is signed."""
-
-    FOUND = 0  # existing rows, a page at a time
-    WRITTEN = 1  # captured writes, all in one changeset
-    DEFERRED = 2  # once this device may write
-    WAITING = 3  # once the file has the version at which the store's row was written
 
 
 class _MeshCache(Cache):
