@@ -109,6 +109,7 @@ if TYPE_CHECKING:
     from meshnode.features.tables.table import Table
     from meshnode.features.tables.transaction import Transaction, WritableTable
     from meshnode.features.tables.where import Where
+    from meshnode.home.app_home import app_home
     from meshnode.home.config import Config
     from meshnode.home.database_file import open_database
     from meshnode.home.directory import Home
@@ -241,6 +242,7 @@ __all__ = [
     "WaitResult",
     "Where",
     "WritableTable",
+    "app_home",
     "attach",
     "backup",
     "join",
@@ -267,6 +269,7 @@ _MODULES = {
     "api.views.bundles": "ExportView IntakeView",
     "node.callbacks": "CallQueue Subscription",
     "features.tables.change": "Change",
+    "home.app_home": "app_home",
     "home.config": "Config",
     "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
     "api.views.conflicts": "ConflictReceipt ConflictView SideView",

@@ -16,6 +16,7 @@ from meshnode.cli.output import print_warnings
 from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.control.address import control_address
 from meshnode.errors import MeshError, UsageError
+from meshnode.home.app_home import app_home
 from meshnode.home.config import Config
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
@@ -30,7 +31,9 @@ T = TypeVar("T")
 
 
 def home_path(options: argparse.Namespace) -> Path:
-    """Return `--home` or the default home."""
+    """Return the home of `--app`, `--home` or the default home."""
+    if options.app is not None:
+        return app_home(options.app)
     if options.home == "":
         raise UsageError("--home is empty: specify a folder or omit the option")
     return Path(options.home) if options.home else default_home()

@@ -18,6 +18,7 @@ def add_global_options(parser: argparse.ArgumentParser, *, defaults: bool = Fals
         default=absent,
         help="the node's folder (default: $MESHNODE_HOME or the user data folder)",
     )
+    group.add_argument("--app", metavar="NAME", default=absent, help="use this application's node instead of --home")
     group.add_argument(
         "--output", choices=("table", "json", "jsonl"), default=absent, help="output format (default: table)"
     )

@@ -17,13 +17,14 @@ from types import ModuleType
 from typing import NoReturn
 
 from meshnode import __version__
+from meshnode.cli.app_hints import suggest_app, with_app
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.registry import COMMANDS
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
 
 FAILED, MISUSED, INTERRUPTED = 1, 2, 130
 DEBUG_VARIABLE = "MESHNODE_DEBUG"
-_WITH_VALUE = ("--home", "--output", "--passphrase-fd")
+_WITH_VALUE = ("--home", "--app", "--output", "--passphrase-fd")
 
 
 _NUMBER_ERROR = re.compile(r"^argument (\S.*?): invalid (int|float) value: (.*)$", re.DOTALL)
@@ -54,16 +55,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     _use_utf8()
     _disable_core_dumps()
     words = list(sys.argv[1:] if arguments is None else arguments)
+    app = None
     try:
-        code = _run(words)
+        module, options = parsed(words)
+        app = _checked_app(options)
+        with suggest_app(app, _split(words)[1] or "", options.output):
+            code = int(module.run(options))
         sys.stdout.flush()
         return code
     except MembershipError as error:
-        return _report_error(error, FAILED)  # a permission failure, not a bad command line
+        return _report_error(error, FAILED, app)  # a permission failure, not a bad command line
     except UsageError as error:
-        return _report_error(error, MISUSED)
+        return _report_error(error, MISUSED, app)
     except MeshError as error:
-        return _report_error(error, FAILED)
+        return _report_error(error, FAILED, app)
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
@@ -77,9 +82,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _report_error(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
 
 
-def _run(arguments: list[str]) -> int:
-    module, options = parsed(arguments)
-    return int(module.run(options))
+def _checked_app(options: argparse.Namespace) -> str | None:
+    """Return the value of `--app`. Raises UsageError if it is invalid or combined with `--home`."""
+    if options.app is None:
+        return None
+    if options.home is not None:
+        raise UsageError("--app and --home both select the node's folder: use only one")
+    from meshnode.home.app_home import app_home
+
+    app_home(options.app)
+    return str(options.app)
 
 
 def parsed(arguments: list[str]) -> tuple[ModuleType, argparse.Namespace]:
@@ -116,7 +128,7 @@ def main_parser() -> Parser:
     """Build the parser for the top-level help and the options before the command."""
     parser = Parser(
         prog="meshnode",
-        usage="meshnode [--home DIR] COMMAND … [--output table|json|jsonl]",
+        usage="meshnode [--home DIR | --app NAME] COMMAND … [--output table|json|jsonl]",
         description="A peer-to-peer mesh node: plain SQLite tables that sync.",
         epilog="See `meshnode COMMAND --help` or `meshnode help COMMAND` for details of a command.",
         allow_abbrev=False,
@@ -137,11 +149,11 @@ def _command_module(command: str) -> ModuleType:
     return importlib.import_module(modules[command])
 
 
-def _report_error(error: MeshError, code: int) -> int:
+def _report_error(error: MeshError, code: int, app: str | None = None) -> int:
     from meshnode.cli.output import printable
     from meshnode.util.log_events import redact_invites
 
-    print(f"meshnode: {redact_invites(printable(str(error)))}", file=sys.stderr)
+    print(f"meshnode: {with_app(redact_invites(printable(str(error))), app)}", file=sys.stderr)
     return code
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, UsageError, reason_of
+from meshnode.home.app_home import is_app_home
 from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings, load_config
 from meshnode.home.config_toml import config_text
@@ -304,9 +305,12 @@ class Home:
             write_private(self.config_path, config_text(config).encode())
 
 
-def choose_port() -> int:
-    """Return 4747 if that UDP port is free, otherwise a port picked by the system (profile §11)."""
-    for port in (DEFAULT_PORT, 0):
+def choose_port(home: Home) -> int:
+    """Return 4747 if that UDP port is free, otherwise a port picked by the system (profile §11).
+
+    Applications never get 4747: two that are first started at different times would both keep it.
+    """
+    for port in (0,) if is_app_home(home.path) else (DEFAULT_PORT, 0):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             try:
                 probe.bind(("", port))

@@ -39,6 +39,7 @@ class BlockingNode(BlockingTables[Node]):
         cls,
         home: Home | str | os.PathLike[str] | None = None,
         *,
+        app: str | None = None,
         database: str | os.PathLike[str] | None = None,
         invite: str = "",
         patience_s: float = LOCK_WAIT_S,
@@ -53,7 +54,9 @@ class BlockingNode(BlockingTables[Node]):
         """
         loop = LoopThread("meshnode-node")
         try:
-            opened = Node.open(home, database=database, invite=invite, patience_s=patience_s, freeze=freeze, **settings)
+            opened = Node.open(
+                home, app=app, database=database, invite=invite, patience_s=patience_s, freeze=freeze, **settings
+            )
             node = loop.call(lambda: _start(opened, loop))
         except BaseException:
             loop.close()

@@ -18,13 +18,14 @@ import msgspec
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.engine.core.publish_guard import may_publish
-from meshnode.errors import CloseCode, ClosedError
+from meshnode.errors import CloseCode, ClosedError, UsageError
 from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.replication.network import Network
 from meshnode.features.retention.maintenance import follow_purges, run_maintenance
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
+from meshnode.home.app_home import app_home
 from meshnode.home.config import Config
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
@@ -80,6 +81,7 @@ class Node(LocalNode):
         cls,
         home: Home | str | os.PathLike[str] | None = None,
         *,
+        app: str | None = None,
         database: str | os.PathLike[str] | None = None,
         invite: str = "",
         patience_s: float = LOCK_WAIT_S,
@@ -89,6 +91,7 @@ class Node(LocalNode):
         """Return a node that starts when entered: `async with Node.open(name="desk") as node:`.
 
         `home` is the directory for keys and settings (default: `MESHNODE_HOME`, or the platform's data directory).
+        Pass `app` instead to use the application's own home, `app_home(app)`, which `meshnode --app` also selects.
         `database` is the SQLite file for the tables (default: a file in the home). `settings` override `config.toml`
         for this run.
 
@@ -102,6 +105,10 @@ class Node(LocalNode):
         InviteError or PairingError if joining fails, and StoreError or TransportError if the database or the UDP port
         cannot be used.
         """
+        if app is not None:
+            if home is not None:
+                raise UsageError("pass either `home` or `app`, not both")
+            home = app_home(app)
         wanted = OpenOptions(None, settings, database_path(database), invite)
         return cls(home, patience_s=patience_s, freeze=freeze, wanted=wanted.validated())
 

@@ -98,7 +98,7 @@ def settle(home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, 
         fill(engine)
     finally:
         database.close()
-    port = choose_port()
+    port = choose_port(home)
     home.write_config(Config(name=name, port=port))
     home.write_port(port)
     home.write_incarnation(incarnation)

@@ -65,7 +65,7 @@ _meshnode() {
             glued=''
         elif [[ -n $pending ]]; then
             _meshnode_plain "$each"
-            [[ $pending == --home ]] && home=(--home "$plain")
+            [[ $pending == --home || $pending == --app ]] && home=("$pending" "$plain")
             pending=''
         elif [[ $each == -* ]]; then
             _meshnode_value "$each" && pending=$each

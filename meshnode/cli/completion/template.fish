@@ -21,7 +21,7 @@ function __meshnode_value
     return 1
 end
 
-# Print candidates of kind $argv[1], prefixed with $argv[2]. The other arguments are the program and its --home.
+# Print candidates of kind $argv[1], prefixed with $argv[2]. The other arguments are the program and its options.
 function __meshnode_kind
     set -l prefix $argv[2]
     set -l found
@@ -52,10 +52,12 @@ function __meshnode_complete
     __meshnode_of ''
     for each in $words[2..-1]
         if test -n "$pending"
-            test $pending = --home; and set -a program --home (string replace -r '^~/' "$HOME/" -- $each)
+            contains -- $pending --home --app; and set -a program $pending (string replace -r '^~/' "$HOME/" -- $each)
             set pending ''
         else if string match -q -- '--home=*' $each
             set -a program --home (string replace -r '^--home=' '' -- $each | string replace -r '^~/' "$HOME/")
+        else if string match -q -- '--app=*' $each
+            set -a program $each
         else if string match -q -- '-*' $each
             __meshnode_value $each >/dev/null; and set pending $each
         else if contains -- $each (string split -f 1 \t -- $__meshnode_verbs)

@@ -44,10 +44,10 @@ _meshnode() {
     for each in ${words[2,CURRENT-1]}; do
         each=${(Q)each}
         if [[ -n $pending ]]; then
-            [[ $pending == --home ]] && home_of=(--home ${each/#\~\//$HOME/})
+            [[ $pending == --(home|app) ]] && home_of=($pending ${each/#\~\//$HOME/})
             pending=''
-        elif [[ $each == --home=* ]]; then
-            home_of=(--home ${${each#--home=}/#\~\//$HOME/})
+        elif [[ $each == --(home|app)=* ]]; then
+            home_of=(${each%%=*} ${${each#*=}/#\~\//$HOME/})
         elif [[ $each == -* ]]; then
             _meshnode_value $each && pending=$each
         elif (( ${verbs[(I)${(b)each}:*]} )); then

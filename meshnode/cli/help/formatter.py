@@ -15,7 +15,7 @@ from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
 
 PROGRAM = "meshnode"
 MAX_WIDTH = 100  # columns; longer lines are hard to read
-GLOBAL = ("home", "output", "passphrase_fd", "help")  # omitted from usage lines
+GLOBAL = ("home", "app", "output", "passphrase_fd", "help")  # omitted from usage lines
 _ENTRY = 2  # indentation of a list entry
 _HANGING = re.compile(r" *(\S+ {2,})?")
 

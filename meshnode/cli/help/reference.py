@@ -61,11 +61,11 @@ FILES: Final[Mapping[str, Mapping[str, str]]] = {
 }
 ENVIRONMENT: Final[Mapping[str, Mapping[str, str]]] = {
     "": {
-        "MESHNODE_HOME": "the node's home, unless --home is given",
+        "MESHNODE_HOME": "the node's home, unless --home or --app is given",
         "MESHNODE_DEBUG": "if set, internal errors show a traceback",
     },
     "up": {
-        "MESHNODE_HOME": "the node's home, unless --home is given",
+        "MESHNODE_HOME": "the node's home, unless --home or --app is given",
         "NOTIFY_SOCKET": "service manager socket that receives READY=1 and STOPPING=1 (sd_notify)",
     },
 }

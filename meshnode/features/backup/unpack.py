@@ -168,7 +168,7 @@ def _write_settings(home: Home, archive: ArchiveReader) -> str:
     if PORT in archive.files:  # peers remember it
         write_private(home.port_path, archive.files[PORT])
     else:
-        home.write_port(choose_port())
+        home.write_port(choose_port(home))
     return database
 
 

@@ -20,6 +20,7 @@ import argparse
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
 from meshnode.cli import connect
+from meshnode.cli.app_hints import with_app
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_many, print_one, print_table, printable
 from meshnode.errors import UsageError
@@ -84,7 +85,7 @@ def run(options: argparse.Namespace) -> int:
         print_table([_row(each) for each in found], _COLUMNS)
         for each in found:
             if each.detail:
-                print(_explanation(each))
+                print(_explanation(each, options.app))
     return 0
 
 
@@ -119,13 +120,14 @@ def _row(conflict: ConflictView) -> dict[str, object]:
     }
 
 
-def _explanation(conflict: ConflictView) -> str:
+def _explanation(conflict: ConflictView, app: str | None) -> str:
     """Say why an adopted file does not show a row, and which command brings it back."""
     short, hidden = conflict.id[:_SHORT], conflict.theirs if conflict.shown == "ours" else conflict.ours
     text = f"{short}: {printable(conflict.detail)}"
     if conflict.kind in ("duplicate", "invalid"):
         return text
-    return f"{text}. To show it: `meshnode conflicts resolve {short} --prefer {hidden.site[:_SHORT]}`"
+    command = f"`meshnode conflicts resolve {short} --prefer {hidden.site[:_SHORT]}`"
+    return f"{text}. To show it: {with_app(command, app)}"
 
 
 def _side_value(conflict: ConflictView, side: SideView) -> str:

@@ -1,0 +1,37 @@
+"""The separate home of each application. Shell completion uses this module, so it must import quickly."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+from meshnode.errors import UsageError
+from meshnode.home.default_path import platform_home
+
+# Lower case only, because some file systems would give "Diary" and "diary" the same folder.
+_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?")
+_WINDOWS_DEVICE: Final = re.compile(r"(con|prn|aux|nul|com\d|lpt\d)(\..*)?")
+# Beside the default home, so that restoring or deleting that home does not affect applications.
+_FOLDER: Final = "meshnode-apps"
+
+
+def app_home(app: str) -> Path:
+    """Return the home of the application `app`, in the user's data directory. `MESHNODE_HOME` does not affect it.
+
+    The name has 1 to 64 lower-case letters, digits, dots, hyphens or underscores, and starts and ends with a letter or
+    digit. Raises UsageError for any other name.
+    """
+    if not isinstance(app, str) or not _NAME.fullmatch(app):
+        raise UsageError(
+            f"invalid app name {app!r:.80}: use 1 to 64 lower-case letters, digits, '.', '-' or '_', starting and "
+            "ending with a letter or digit"
+        )
+    if _WINDOWS_DEVICE.fullmatch(app):
+        raise UsageError(f"invalid app name {app!r}: Windows reserves it for a device")
+    return platform_home().with_name(_FOLDER) / app
+
+
+def is_app_home(path: Path) -> bool:
+    """Return whether `path` is the home of an application."""
+    return path.parent.name == _FOLDER
