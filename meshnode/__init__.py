@@ -78,7 +78,6 @@ if TYPE_CHECKING:
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
     from meshnode.control.attached.app import Attached, attach
-    from meshnode.control.attached.blocking import BlockingAttached
     from meshnode.errors import (
         BackupError,
         BehindError,
@@ -115,6 +114,7 @@ if TYPE_CHECKING:
     from meshnode.home.directory import Home
     from meshnode.model.policy import TableClass
     from meshnode.node.blocking import BlockingNode
+    from meshnode.node.blocking_attached import BlockingAttached
     from meshnode.node.blocking_table import BlockingTable
     from meshnode.node.callbacks import CallQueue, Subscription
     from meshnode.node.node import Node
@@ -259,7 +259,7 @@ _MODULES = {
         "RegistrationError RowError StoreError TransportError UsageError"
     ),
     "control.attached.app": "Attached attach",
-    "control.attached.blocking": "BlockingAttached",
+    "node.blocking_attached": "BlockingAttached",
     "model.policy": "TableClass",
     "features.backup.backup": "backup",
     "api.views.adoption": "AdoptedView ReleasedView",

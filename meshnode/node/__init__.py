@@ -1,7 +1,5 @@
 """The `Node` and `BlockingNode` classes that applications embed."""
 
-import sys
+from meshnode.util.moved_modules import install_aliases
 
-from meshnode.node.aliases import AliasImporter
-
-sys.meta_path.append(AliasImporter())
+install_aliases()

@@ -24,10 +24,10 @@ from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, U
 from meshnode.features.apps.projection import Projection
 from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.tables.change_feed import ChangeFeed
-from meshnode.features.tables.row_writes import Intent, Write, named_key
+from meshnode.features.tables.row_pages import matching_keys
+from meshnode.features.tables.row_writes import Write, named_key
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
-from meshnode.features.tables.where import matching_keys
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
@@ -171,6 +171,18 @@ class Attached(TableAccess):
         await self._until(lambda: any(each.name == name for each in self._running.at.shapes), self._patience_s)
         return next(view for view in await self.tables() if view.table == name)
 
+    async def alter_table(self, table: str, *, add_columns: Mapping[str, str]) -> TableView:
+        """Add columns to a table on the node, and wait until they appear in the copy."""
+        name = self._own(table)
+        await (await self._node()).alter_table(table_text(self.schema, name), add_columns=add_columns)
+
+        def arrived() -> bool:
+            shapes = (each for each in self._running.at.shapes if each.name == name)
+            return add_columns.keys() <= {column.name for shape in shapes for column in shape.columns}
+
+        await self._until(arrived, self._patience_s)
+        return next(view for view in await self.tables() if view.table == name)
+
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
         """Write rows atomically, and return once they are in the node's log and in the copy.
 
@@ -234,8 +246,8 @@ class Attached(TableAccess):
 
     def _asked(self, tx: Tx, write: Write) -> list[RowWrite]:
         name = self._own(table_text(write.schema, write.table))
-        if write.intent is Intent.DELETE_WHERE:
-            found = matching_keys(tx, queries.Table(tx, SCHEMA, name).destination, write.condition)
+        if write.condition is not None:
+            found = matching_keys(tx, queries.Table(tx, SCHEMA, name), write.condition)
             return [RowWrite(table=name, intent="delete", key=key) for key in found]
         key = write.key
         if key is not None and not isinstance(key, Mapping):

@@ -9,6 +9,7 @@ from types import ModuleType
 from typing import Any, Final, cast
 
 MOVED_MODULES: Final = {
+    "meshnode.control.attached.blocking": "meshnode.node.blocking_attached",
     "meshnode.node.bundleviews": "meshnode.api.views.bundles",
     "meshnode.node.change": "meshnode.features.tables.change",
     "meshnode.node.config": "meshnode.home.config",
@@ -32,6 +33,12 @@ MOVED_MODULES: Final = {
     "meshnode.node.where": "meshnode.features.tables.where",
 }
 """The released path and the current path of each moved module that defines public names."""
+
+
+def install_aliases() -> None:
+    """Make the released paths importable. Each package that had one of the modules calls this. Idempotent."""
+    if not any(isinstance(finder, AliasImporter) for finder in sys.meta_path):
+        sys.meta_path.append(AliasImporter())
 
 
 class AliasImporter:
