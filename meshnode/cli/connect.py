@@ -15,12 +15,12 @@ from meshnode.api.interface import Operations
 from meshnode.cli.output import print_warnings
 from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.control.address import control_address
-from meshnode.errors import MeshError, UsageError
+from meshnode.errors import BusyError, MeshError, UsageError
 from meshnode.home.app_home import app_home
 from meshnode.home.config import Config
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
-from meshnode.home.lock import acquire_lock, acquire_lock_or
+from meshnode.home.lock import acquire_lock, acquire_lock_or, unreachable_node, unreachable_text
 
 if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 N = TypeVar("N")
 T = TypeVar("T")
+
+UNREACHABLE_NOTE = "Connections are unknown and commands cannot write: the application does not pass `control=True`."
 
 
 def home_path(options: argparse.Namespace) -> Path:
@@ -56,6 +58,18 @@ def _home_without_config(options: argparse.Namespace) -> Home:
     home = Home(home_path(options), Config())
     home.refuse_empty()
     return home
+
+
+def check_reachable(options: argparse.Namespace) -> None:
+    """Raise BusyError if an application is running the node without a control socket."""
+    path = _home_without_config(options).lock_path
+    if holder := unreachable_node(path):
+        raise BusyError(unreachable_text(path, holder))
+
+
+def unreachable_note(options: argparse.Namespace) -> str:
+    """Return a note if an application is running the node without a control socket, or else an empty string."""
+    return UNREACHABLE_NOTE if unreachable_node(Home(home_path(options), Config()).lock_path) else ""
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:

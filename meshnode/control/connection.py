@@ -51,6 +51,7 @@ class Connection(H11Protocol):
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **named)
         self.logger = ServerLogger("meshnode.control", logging.ERROR)
+        self.access_log = False  # uvicorn turns it on if the application has a log handler
         self.lost = asyncio.Event()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]

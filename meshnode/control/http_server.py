@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import uvicorn
 from starlette.types import ASGIApp
@@ -23,15 +23,13 @@ TICK_S = 1.0  # the `Date` header has a resolution of one second
 @asynccontextmanager
 async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Event) -> AsyncIterator[None]:
     """Serve requests inside the context. Sets `stopping` on exit so that long responses can end."""
-    config = uvicorn.Config(
+    config = _Config(
         app,
         interface="asgi3",
         loop="none",
         http=Connection,
         ws="none",
         lifespan="off",
-        log_config=None,
-        access_log=False,
         server_header=False,
         proxy_headers=False,
     )
@@ -70,8 +68,15 @@ def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
     return listener
 
 
+class _Config(uvicorn.Config):
+    """Leaves uvicorn's loggers alone, because the application may run its own uvicorn server."""
+
+    def configure_logging(self) -> None:
+        pass
+
+
 class _Server(uvicorn.Server):
-    """A uvicorn server that reports readiness and leaves signal handling to the application.
+    """A uvicorn server that reports readiness and leaves signals and logging to the application.
 
     It waits on an event to stop. Uvicorn's polling, ten times a second, would be a third of an idle node's work.
     """
@@ -90,13 +95,13 @@ class _Server(uvicorn.Server):
         while not await self.on_tick(0):  # a counter of 0 refreshes the `Date` header
             await ChangeNotifier.wait(self._leaving, TICK_S)
 
-    @contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
-
-    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        await super().startup(sockets)
+    async def serve(self, sockets: list[socket.socket] | None = None) -> None:
+        self.config.load()
+        self.lifespan = self.config.lifespan_class(self.config)
+        await self.startup(sockets)
         self.ready.set()
+        await self.main_loop()
+        await self.shutdown(sockets)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Give active requests SHUTDOWN_S to finish, then close their connections.

@@ -7,7 +7,8 @@ import json
 import os
 import secrets
 import socket
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 
@@ -18,12 +19,24 @@ from meshnode.control.dashboard_port import DashboardPort
 from meshnode.control.dashboard_view import login_page_path
 from meshnode.control.http_client import Exchange
 from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
+from meshnode.control.metrics_port import metrics_port
 from meshnode.control.routes import OPEN_DASHBOARD, PING
 from meshnode.errors import BusyError, ConfigError, MeshError
+from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.util.private_files import write_private
 
 ANSWER_S = 2.0  # timeout for probing an existing server
+
+
+@asynccontextmanager
+async def serve_node(operations: Operations, home: Home, config: Config) -> AsyncIterator[None]:
+    """Serve the control socket, the dashboard when it is requested, and the metrics port if one is configured."""
+    async with (
+        ControlServer(operations, home, dashboard_port=config.dashboard_port),
+        metrics_port(operations, config.metrics_port),
+    ):
+        yield
 
 
 class ControlServer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -17,6 +17,9 @@ from meshnode.errors import BusyError, ConfigError, reason_of
 
 LOCK_WAIT_S = 10.0
 LOCK_POLL_S = 0.05  # an event loop cannot wait on flock
+EMBEDDED = "an embedded Node"  # the holder's command, for a node in an application
+_EMBEDDED_WAIT_S = 0.25  # lets a new holder replace the record that a killed one left
+_LOCKS = Path("/proc/locks")
 _HOLDER_BYTES = 4096  # read limit for the lock file
 _WINDOWS_OFFSET = 1 << 30  # the byte locked on Windows, beyond the text so that others can read it
 
@@ -29,6 +32,12 @@ class Holder(msgspec.Struct, frozen=True):
     pid: int
     verb: str  # the command; this name is stored in the lock file
     since_ms: int
+    control: bool = False  # an embedded node that serves the control socket
+
+    @property
+    def unreachable(self) -> bool:
+        """Whether this is an application's node, which other processes can neither ask nor expect to end soon."""
+        return self.verb == EMBEDDED and not self.control
 
     @property
     def label(self) -> str:
@@ -58,7 +67,7 @@ class HomeLock:
         self.release()
 
 
-def try_lock(path: Path, command: str) -> HomeLock | None:
+def try_lock(path: Path, command: str, *, control: bool = False) -> HomeLock | None:
     """Take the lock, or return None if it is held."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -69,7 +78,7 @@ def try_lock(path: Path, command: str) -> HomeLock | None:
     except OSError:
         os.close(descriptor)
         return None
-    holder = Holder(pid=os.getpid(), verb=command, since_ms=time.time_ns() // 1_000_000)
+    holder = Holder(pid=os.getpid(), verb=command, since_ms=time.time_ns() // 1_000_000, control=control)
     with suppress(OSError):  # on a full disk the lock still works, without naming its holder
         os.ftruncate(descriptor, 0)
         os.write(descriptor, msgspec.json.encode(holder))
@@ -85,31 +94,77 @@ def holder_of(path: Path) -> Holder | None:
         return None
 
 
+def live_holder(path: Path) -> Holder | None:
+    """Return the holder if it is alive. Taking the lock to test it could block a starting node."""
+    holder = holder_of(path)
+    if holder is None or holder.pid <= 0 or os.name != "posix":
+        return None
+    try:
+        locks = _LOCKS.read_text(encoding="ascii").splitlines()
+        return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
+    except (OSError, UnicodeDecodeError):
+        return holder if _is_alive(holder.pid) else None  # only Linux lists locks
+
+
+def unreachable_node(path: Path) -> Holder | None:
+    """Return the application that is running the node without a control socket, or None."""
+    holder = live_holder(path)
+    return holder if holder is not None and holder.unreachable else None
+
+
+def locks_file(locks: Sequence[str], pid: int, inode: int) -> bool:
+    """Return whether `pid` locks the inode, given lines like `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`."""
+    held = (line.split() for line in locks)
+    return any(len(each) > 5 and each[4] == str(pid) and each[5].endswith(f":{inode}") for each in held)
+
+
+def _is_alive(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except PermissionError:
+        return True  # it belongs to another user
+    except (ProcessLookupError, OverflowError):
+        return False
+    return True
+
+
 async def acquire_lock_or(
-    path: Path, command: str, instead: Callable[[], Awaitable[T | None]], *, wait_s: float = LOCK_WAIT_S
+    path: Path,
+    command: str,
+    instead: Callable[[], Awaitable[T | None]],
+    *,
+    wait_s: float = LOCK_WAIT_S,
+    control: bool = False,
 ) -> HomeLock | T:
-    """Wait for the lock or a result from `instead`, such as a running node. Raises BusyError after `wait_s`."""
+    """Wait for the lock or a result from `instead`, such as a running node. Raises BusyError after `wait_s`.
+
+    A command does not wait for an application without a control socket. Another embedded node does, because it may be
+    the same application restarting.
+    """
     loop = asyncio.get_running_loop()
-    end = loop.time() + wait_s
+    started = loop.time()
     while True:
         found = await instead()
         if found is not None:
             return found
-        lock = try_lock(path, command)
+        lock = try_lock(path, command, control=control)
         if lock is not None:
             return lock
-        if loop.time() >= end:
+        waited_s, holder = loop.time() - started, holder_of(path)
+        if command != EMBEDDED and holder is not None and holder.unreachable and waited_s >= _EMBEDDED_WAIT_S:
+            raise BusyError(unreachable_text(path, holder))
+        if waited_s >= wait_s:
             raise BusyError(busy_text(path))
         await asyncio.sleep(LOCK_POLL_S)
 
 
-async def acquire_lock(path: Path, command: str, *, wait_s: float = LOCK_WAIT_S) -> HomeLock:
+async def acquire_lock(path: Path, command: str, *, wait_s: float = LOCK_WAIT_S, control: bool = False) -> HomeLock:
     """Wait for the lock. Raises BusyError naming its holder after `wait_s`."""
 
     async def nothing() -> None:
         return None
 
-    lock: HomeLock | None = await acquire_lock_or(path, command, nothing, wait_s=wait_s)
+    lock: HomeLock | None = await acquire_lock_or(path, command, nothing, wait_s=wait_s, control=control)
     assert lock is not None
     return lock
 
@@ -119,6 +174,14 @@ def busy_text(path: Path) -> str:
     holder = holder_of(path)
     who = f"process {holder.pid} ({holder.label})" if holder else "another process"
     return f"{who} is using the node in {path.parent}; wait for it to finish, or stop it"
+
+
+def unreachable_text(path: Path, holder: Holder) -> str:
+    """Return the error message for a node that runs in an application without a control socket."""
+    return (
+        f"process {holder.pid} ({holder.label}) is using the node in {path.parent} without a control socket; close "
+        "that application, or have it open the node with `control=True`"
+    )
 
 
 def _lock_descriptor(descriptor: int) -> None:

@@ -42,6 +42,7 @@ class BlockingNode(BlockingTables[Node]):
         app: str | None = None,
         database: str | os.PathLike[str] | None = None,
         invite: str = "",
+        control: bool = False,
         patience_s: float = LOCK_WAIT_S,
         freeze: bool = True,
         deliver: Deliver | None = None,
@@ -55,7 +56,14 @@ class BlockingNode(BlockingTables[Node]):
         loop = LoopThread("meshnode-node")
         try:
             opened = Node.open(
-                home, app=app, database=database, invite=invite, patience_s=patience_s, freeze=freeze, **settings
+                home,
+                app=app,
+                database=database,
+                invite=invite,
+                control=control,
+                patience_s=patience_s,
+                freeze=freeze,
+                **settings,
             )
             node = loop.call(lambda: _start(opened, loop))
         except BaseException:

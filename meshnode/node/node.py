@@ -7,7 +7,7 @@ import gc
 import os
 import platform
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -21,6 +21,7 @@ from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CloseCode, ClosedError, UsageError
 from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.replication.network import Network
 from meshnode.features.retention.maintenance import follow_purges, run_maintenance
 from meshnode.features.settings.service import store_policy
@@ -29,13 +30,14 @@ from meshnode.home.app_home import app_home
 from meshnode.home.config import Config
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
-from meshnode.home.lock import LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
+from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import SiteKey
+from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.network_setup import create_network
-from meshnode.node.open_options import OpenOptions, Settings, check_same_mesh, use_database
+from meshnode.node.open_options import OpenOptions, Settings, use_database
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.paths import database_path, path_of
@@ -75,6 +77,7 @@ class Node(LocalNode):
         self._lock = lock
         self._tasks: list[asyncio.Task[None]] = []
         self._repairing = asyncio.Lock()
+        self._servers = AsyncExitStack()
 
     @classmethod
     def open(
@@ -84,6 +87,7 @@ class Node(LocalNode):
         app: str | None = None,
         database: str | os.PathLike[str] | None = None,
         invite: str = "",
+        control: bool = False,
         patience_s: float = LOCK_WAIT_S,
         freeze: bool = True,
         **settings: Unpack[Settings],
@@ -95,8 +99,11 @@ class Node(LocalNode):
         `database` is the SQLite file for the tables (default: a file in the home). `settings` override `config.toml`
         for this run.
 
-        A new home joins the mesh of `invite`, or creates a mesh if there is no invite. For an existing home, an invite
-        to another mesh raises UsageError.
+        A new home joins the mesh of `invite`, or creates a mesh if there is no invite. An existing home in another
+        mesh moves there with its rows, as with `join`, but raises UsageError if its mesh has other members.
+
+        `control` serves the control socket, so that `meshnode` commands, the dashboard and attached apps can use the
+        node while it runs. Only the same user can connect.
 
         `freeze` calls `gc.freeze()` when the first node of the process has started. Otherwise each full garbage
         collection scans all loaded code, which pauses every thread for 40 ms or more under load.
@@ -109,7 +116,7 @@ class Node(LocalNode):
             if home is not None:
                 raise UsageError("pass either `home` or `app`, not both")
             home = app_home(app)
-        wanted = OpenOptions(None, settings, database_path(database), invite)
+        wanted = OpenOptions(None, settings, database_path(database), invite, control)
         return cls(home, patience_s=patience_s, freeze=freeze, wanted=wanted.validated())
 
     async def __aenter__(self) -> Self:
@@ -120,10 +127,13 @@ class Node(LocalNode):
             await self._join()
         await asyncio.to_thread(self.home.prepare)
         self._lock = self._lock or await acquire_lock(
-            self.home.lock_path, "an embedded Node", wait_s=self._lock_timeout_s
+            self.home.lock_path, EMBEDDED, wait_s=self._lock_timeout_s, control=self._options.control
         )
         try:
             await self._open()
+            await self._merge_if_invited()
+            if self._options.control:
+                await self._servers.enter_async_context(serve_control(self, self.home, self._mesh.settings.config))
         except BaseException:
             await self._shutdown()
             raise
@@ -202,6 +212,11 @@ class Node(LocalNode):
         name = self._options.settings.get("name", self.home.config.name)
         await join(self.home, self._options.invite, name=name)
 
+    async def _merge_if_invited(self) -> None:
+        invite = self._options.invite
+        if invite and parse_invite_untrusted(invite).mesh_id != self._mesh.settings.mesh_id:
+            await self.join(invite)
+
     async def _create_mesh(self) -> None:
         self.home.refuse_joining()
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
@@ -228,8 +243,6 @@ class Node(LocalNode):
         if config.database != self.home.config.database and self._options.config is None:  # the store was moved
             config = await self._load_config()
         engine = self.storage.engine
-        if self._options.invite:
-            check_same_mesh(self._options.invite, engine.context.mesh_id)
         self._mesh.settings = NetworkSettings(
             key=key,
             mesh_id=engine.context.mesh_id,
@@ -266,11 +279,14 @@ class Node(LocalNode):
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]
 
     async def _shutdown(self) -> None:
-        self._runtime.closing.set()
-        async with self._repairing:
-            await self._stop()
-        if self._lock is not None:
-            self._lock.release()
+        try:
+            await self._servers.aclose()  # first, so that requests in progress can finish
+        finally:
+            self._runtime.closing.set()
+            async with self._repairing:
+                await self._stop()
+            if self._lock is not None:
+                self._lock.release()
 
     async def _stop(self) -> None:
         await cancel_and_wait(*self._tasks)
@@ -296,9 +312,10 @@ class Node(LocalNode):
 
     @asynccontextmanager
     async def _paused(self) -> AsyncIterator[None]:
-        """Stop the network and the background tasks while the store moves to another file."""
-        await cancel_and_wait(*self._tasks)
-        async with self._mesh.lock:
+        """Stop the network and the background tasks while the store moves to another file or mesh."""
+        async with self._repairing, self._mesh.lock:
+            self.refuse_ended()
+            await cancel_and_wait(*self._tasks)
             online = self._network is not None
             await self._disconnect()
             try:

@@ -10,7 +10,6 @@ from typing import Any, TypedDict
 import msgspec
 
 from meshnode.errors import ConfigError, StoreError, UsageError
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import adopted_paths, is_encrypted
@@ -48,6 +47,7 @@ class OpenOptions:
     settings: Mapping[str, Any] = field(default_factory=dict)  # override config.toml
     database: Path | None = None
     invite: str = ""
+    control: bool = False  # serve the control socket
 
     def validated(self) -> OpenOptions:
         """Return these options. Raises ConfigError for an unknown setting or an invalid value."""
@@ -92,9 +92,3 @@ def _check_usable(home: Home, database: Path) -> None:
             f"{database} is encrypted or is not a SQLite database: pass "
             "another `database`, or omit it to use a file in the node's home"
         )
-
-
-def check_same_mesh(invite: str, mesh_id: bytes) -> None:
-    """Raise UsageError if the invite is for another mesh."""
-    if parse_invite_untrusted(invite).mesh_id != mesh_id:
-        raise UsageError("the invite is for another mesh: pass a new `home` to join it")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from meshnode.engine.members.membership import load_membership
 from meshnode.errors import BusyError, ClosedError, IdentityError, NotFoundError, UsageError
 from meshnode.home.directory import Home
+from meshnode.home.lock import unreachable_node, unreachable_text
 from meshnode.model.membership import Membership
 from meshnode.runtime.files import Files, NoFiles
 from meshnode.runtime.peers import Offline, Peers
@@ -72,7 +73,12 @@ class Runtime:
         """Raise the errors of `check_open`, or NotFoundError for a stopped node."""
         self.check_open()
         if not self.running:
-            raise NotFoundError(NOT_RUNNING)
+            raise NotFoundError(self.not_running_reason())
+
+    def not_running_reason(self) -> str:
+        """Explain why this process has no running node: none runs, or it is out of reach in an application."""
+        holder = unreachable_node(self.home.lock_path)
+        return NOT_RUNNING if holder is None else unreachable_text(self.home.lock_path, holder)
 
     def membership(self, tx: Tx) -> Membership:
         """Return the current membership, which a running node keeps in memory."""

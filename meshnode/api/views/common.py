@@ -139,6 +139,7 @@ class Status(View, frozen=True, kw_only=True):
     """A snapshot of a node's state."""
 
     running: bool
+    reachable: bool = True  # False if it runs in an application without a control socket: connections are unknown
     online: bool = True  # False after `set_online(False)`
     site: str
     short: str
@@ -235,6 +236,7 @@ class RowView(View, frozen=True, kw_only=True, repr_omit_defaults=True):
     columns: Values
     cleared: list[str] = []  # columns that are null because of a delete rather than an upsert
     unmaterialized: list[str] = []  # columns that were never written, even if SQL shows a value
+    incomplete: bool = False  # an edit that had not seen a delete left only part of the row; typed tables hide it
 
     def flat(self) -> Values:
         """Return key and non-key columns in one dict. Their names never collide (profile §5)."""

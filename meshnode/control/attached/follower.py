@@ -13,6 +13,7 @@ from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError, TransportError
 from meshnode.features.apps.projection import Attachment, Projection
 from meshnode.home.directory import Home
+from meshnode.home.lock import unreachable_node, unreachable_text
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 
@@ -96,4 +97,6 @@ def is_permanent_error(error: MeshError | None) -> bool:
 
 def not_running_message(home: Home) -> str:
     """Return the error message for a node that is not running."""
+    if holder := unreachable_node(home.lock_path):
+        return unreachable_text(home.lock_path, holder)
     return f"no node is running in {home.path}; start it with `meshnode up`"

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
-from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
@@ -102,6 +102,8 @@ class LinkFacts:
 async def probe_links(context: DiagnosticContext) -> LinkFacts:
     """Read each peer's connection and dial state."""
     status = await context.status()
+    if not status.reachable:
+        raise CheckSkippedError("the node runs in an application without a control socket")
     if not context.running:
         others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
         return LinkFacts(False, members=tuple(others))

@@ -6,7 +6,6 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -15,10 +14,9 @@ from meshnode.api.views.doctor import FindingView
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, passed, warned
 from meshnode.home.config import Config
-from meshnode.home.lock import Holder, holder_of
+from meshnode.home.lock import live_holder
 from meshnode.net.udp.datagram_socket import open_socket
 
-LOCKS = Path("/proc/locks")
 UDP, TCP = ("udp", "07"), ("tcp", "0A")  # (table in /proc/net, state of a listening socket)
 _SOCKETS = 4096  # most file descriptors to search per process
 _PROCESSES = 8192  # most processes to search
@@ -41,39 +39,10 @@ async def probe_node(context: DiagnosticContext) -> NodeFacts:
     if context.running:
         status = await context.status()
         return NodeFacts(True, status.pid, status.software)
-    holder = _live_holder(context)
+    holder = live_holder(context.home.lock_path)
     if holder is None:
         return NodeFacts(False, unanswered=context.unanswered)
     return NodeFacts(False, unanswered=context.unanswered, holder_pid=holder.pid, holder=holder.label)
-
-
-def _live_holder(context: DiagnosticContext) -> Holder | None:
-    """Return the live holder of the home's lock. Taking the lock to test it could block a starting node."""
-    path = context.home.lock_path
-    holder = holder_of(path)
-    if holder is None or holder.pid <= 0 or os.name != "posix":
-        return None
-    try:
-        locks = LOCKS.read_text(encoding="ascii").splitlines()
-        return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
-    except (OSError, UnicodeDecodeError):
-        return holder if _is_alive(holder.pid) else None  # only Linux lists locks
-
-
-def locks_file(locks: Sequence[str], pid: int, inode: int) -> bool:
-    """Return whether `pid` locks the inode, given lines like `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`."""
-    held = (line.split() for line in locks)
-    return any(len(each) > 5 and each[4] == str(pid) and each[5].endswith(f":{inode}") for each in held)
-
-
-def _is_alive(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except PermissionError:
-        return True  # it belongs to another user
-    except (ProcessLookupError, OverflowError):
-        return False
-    return True
 
 
 def evaluate_node(facts: NodeFacts) -> list[FindingView]:
@@ -115,7 +84,7 @@ async def probe_port(context: DiagnosticContext) -> PortFacts:
     if not context.settings_readable:
         raise CheckSkippedError("the settings cannot be read (see the `config` check)")
     found = await asyncio.to_thread(_free_port, context, port, listen)
-    holder = _live_holder(context)
+    holder = live_holder(context.home.lock_path)
     foreign = await asyncio.to_thread(_foreign, context.config, None if holder is None else holder.pid)
     return replace(found, foreign=foreign)
 
@@ -151,7 +120,7 @@ def _free_port(context: DiagnosticContext, port: int, listen: str) -> PortFacts:
     except OSError as error:
         if error.errno != errno.EADDRINUSE:
             return PortFacts(port, listen, error=os.strerror(error.errno) if error.errno else str(error))
-    holder, pid = _live_holder(context), process_at(port)
+    holder, pid = live_holder(context.home.lock_path), process_at(port)
     mine = holder is not None and pid in (None, holder.pid)
     return PortFacts(port, listen, taken=True, taken_by=_process_label(pid), by_holder=mine)
 

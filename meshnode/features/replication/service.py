@@ -16,7 +16,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, peer_views, wait_result
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
-from meshnode.runtime.runtime import NOT_RUNNING, Runtime
+from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.sqlite import meta
@@ -76,7 +76,7 @@ class ReplicationService:
         return SyncRequest(asked=asked)
 
     async def set_online(self, online: bool) -> None:
-        raise NotFoundError(NOT_RUNNING)  # a running `Node` starts and stops its network itself
+        raise NotFoundError(self._runtime.not_running_reason())  # a running `Node` overrides this
 
     async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
         if self._runtime.running:
@@ -91,7 +91,7 @@ class ReplicationService:
     async def _stored_result(self, *, live_only: bool) -> WaitResult:
         result = wait_result(await self.peers(), live_only=live_only)
         if not result.complete:
-            return replace(result, reason=NOT_RUNNING)
+            return replace(result, reason=self._runtime.not_running_reason())
         return _with_files(result, await self._unfinished_files())
 
     async def has_caught_up(self) -> bool:

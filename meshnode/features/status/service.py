@@ -13,6 +13,7 @@ from meshnode.api.views.metrics import MetricView
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, link_metrics, read_stored_metrics
 from meshnode.features.status.overview import read_status
+from meshnode.home.lock import unreachable_node
 from meshnode.runtime.runtime import Runtime
 
 if TYPE_CHECKING:
@@ -32,7 +33,12 @@ class StatusService:
             lambda mesh: read_status(mesh, runtime.home, runtime.incarnation(), encrypted=encrypted)
         )
         if not runtime.running:
-            return stored
+            holder = unreachable_node(runtime.home.lock_path)
+            if holder is None:
+                return stored
+            return msgspec.structs.replace(
+                stored, running=True, reachable=False, pid=holder.pid, started_ms=holder.since_ms
+            )
         config = await self._config()
         network, settings = self._mesh.network, self._mesh.settings
         return msgspec.structs.replace(

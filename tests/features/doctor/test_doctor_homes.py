@@ -26,9 +26,10 @@ from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageErr
 from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.database import evaluate_database, scan_database
-from meshnode.features.doctor.ports import locks_file, process_at
+from meshnode.features.doctor.ports import process_at
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
+from meshnode.home.lock import locks_file
 from meshnode.home.move_marker import MoveMarker, mark_moved
 from meshnode.home.passphrase import Passphrase
 from meshnode.node.local import LocalNode, open_local

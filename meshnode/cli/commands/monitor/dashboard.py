@@ -37,13 +37,13 @@ def run(options: argparse.Namespace) -> int:
 async def _open(options: argparse.Namespace) -> DashboardView:
     async with connect.open_for_config(options, None) as (_, running):
         if not isinstance(running, ControlClient):
+            connect.check_reachable(options)
             raise NotFoundError("the dashboard needs a running node; start one with `meshnode up`")
         try:
             return await running.open_dashboard()
         except NotFoundError as error:
             raise NotFoundError(
-                "the running node serves no dashboard because it is an older release or embedded in a program; stop "
-                "it and run `meshnode up`"
+                "the running node serves no dashboard because it is an older release; stop it and run `meshnode up`"
             ) from error
 
 

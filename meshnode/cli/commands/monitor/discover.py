@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> int:
         for line in _lines(found):
             print(json_line(line))
     else:
-        _print(found)
+        _print(found, connect.unreachable_note(options))
     return 0
 
 
@@ -76,11 +76,11 @@ def _lines(found: DiscoverView) -> Iterator[dict[str, Any]]:
     yield {"line": "summary", **rest}
 
 
-def _print(found: DiscoverView) -> None:
+def _print(found: DiscoverView, unreachable: str) -> None:
     off = f" ({printable(found.deaf)})" if found.discovery == "off" and found.deaf else ""
     print(f"discovery: {printable(found.discovery)}{off}")
     if not found.running:
-        print("No node is running, so this device is not announcing or dialing.")
+        print(unreachable or "No node is running, so this device is not announcing or dialing.")
     _section(
         "Interfaces",
         [

@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 
 from meshnode.cli import connect
-from meshnode.cli.output import print_many
+from meshnode.cli.output import print_many, print_note
 
 _COLUMNS = ("short", "name", "role", "linked", "address", "behind", "ahead", "via", "note")
 
@@ -21,4 +21,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print the peers."""
     print_many(connect.read(options, lambda node: node.peers()), options.output, _COLUMNS)
+    if note := connect.unreachable_note(options):
+        print_note(note)
     return 0

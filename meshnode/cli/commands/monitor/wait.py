@@ -59,6 +59,7 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
             running = not isinstance(operations, ReadOnlyNode)
         if result.complete or running or clock() >= end:
             return result
+        connect.check_reachable(options)
         if not announced:
             print("meshnode: waiting for a node to start; run `meshnode up` if needed", file=sys.stderr)
             announced = True

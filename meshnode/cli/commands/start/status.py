@@ -1,6 +1,7 @@
 """Show node status: identity, connections, sync progress, warnings and notices.
 
-If the node is not running, the status comes from the database and shows each peer's last reported progress.
+If the node is not running, or runs in an application without a control socket, the status comes from the database and
+shows each peer's last reported progress.
 """
 
 from __future__ import annotations
@@ -63,10 +64,26 @@ def _print_file(file: AdoptedFileView) -> None:
         print(f"  not current: {printable(file.problem)}")
 
 
+def _state(status: Status) -> str:
+    if not status.running:
+        return "not running"
+    if not status.reachable:
+        return f"running in an application, process {status.pid}"
+    return f"running, process {status.pid}, UDP port {status.port}"
+
+
+def _print_peers(status: Status) -> None:
+    rows = [
+        {"peer": peer.short, "name": peer.name, "linked": peer.linked, "behind": peer.behind, "note": peer.note}
+        for peer in status.peers
+    ]
+    print()
+    print_table(rows, () if status.reachable else ("peer", "name", "behind"))
+
+
 def _print(status: Status) -> None:
-    running = f"running, process {status.pid}, UDP port {status.port}" if status.running else "not running"
     role = "retired from" if status.retired else f"{status.role} of"
-    print(f"{printable(status.name)!r} ({status.short}), {role} mesh {status.mesh_tag}: {running}")
+    print(f"{printable(status.name)!r} ({status.short}), {role} mesh {status.mesh_tag}: {_state(status)}")
     print(f"home {status.home}, database {status.database}{' (encrypted)' if status.encrypted else ''}")
     shown = f"{'at least ' if status.rows_more else ''}{pluralize(status.rows, 'row')}"
     events = pluralize(status.events, "event")
@@ -78,7 +95,9 @@ def _print(status: Status) -> None:
     if conflicts:
         possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""
         print(f"{pluralize(conflicts, 'unresolved conflict')}{possible}: see `meshnode conflicts`")
-    if status.running:
+    if not status.reachable:
+        print(connect.UNREACHABLE_NOTE)
+    elif status.running:
         print(_discovery(status) if status.online else "offline: connections are turned off")
     if status.restart_required:
         print(f"restart to apply: {', '.join(status.restart_required)}")
@@ -94,13 +113,7 @@ def _print(status: Status) -> None:
             f"run `meshnode invite approve {who.short}` or `deny`"
         )
     if status.peers:
-        print()
-        print_table(
-            [
-                {"peer": peer.short, "name": peer.name, "linked": peer.linked, "behind": peer.behind, "note": peer.note}
-                for peer in status.peers
-            ]
-        )
+        _print_peers(status)
     for line in (*lag_report.peer_lines(status.peers), *lag_report.own_lines(status)):
         print(line)
     for notice in status.notices:

@@ -71,19 +71,14 @@ async def _up(options: argparse.Namespace) -> None:
         await _create(home, options)
     home = home.reloaded()
 
-    from meshnode.control.metrics_port import metrics_port
-    from meshnode.control.server import ControlServer
+    from meshnode.control.server import serve_node
     from meshnode.node.node import Node
     from meshnode.util.gc_tuning import tune_gc
 
     stop = asyncio.Event()
     _stop_on_signals(stop)
     config = _config(home.config, options)
-    async with (
-        Node(home, config=config, lock=found) as node,
-        ControlServer(node, home, dashboard_port=config.dashboard_port),
-        metrics_port(node, config.metrics_port),
-    ):
+    async with Node(home, config=config, lock=found) as node, serve_node(node, home, config):
         tune_gc()
         reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
         status = await node.status()
