@@ -75,6 +75,8 @@ def _lines(figures: Figures) -> Iterator[Line]:
     if (start := figures.start) is not None:
         yield Line("start", "to the node that answers", number(start.to_up_s), "s")
         yield Line("start", "to the first row of another node", number(start.to_first_row_s), "s")
+        note = f"{number(start.open_cpu_s)} s of CPU, {number(start.import_cpu_s)} s of it for imports; aim: under 0.5"
+        yield Line("start", "to import and open an embedded node", number(start.open_s), "s", note)
     yield from _of_catch_up(figures.catch_up, "catch-up")
     yield from _of_live(figures.live, "embedded")
     yield from _of_live(figures.live_control, "by control sockets")

@@ -107,10 +107,13 @@ class Live(Figure, frozen=True, kw_only=True):
 
 
 class Start(Figure, frozen=True, kw_only=True):
-    """Time from `meshnode up` to the first row received from a peer."""
+    """Time from `meshnode up` to the first row received from a peer, and time for a new process to open a node."""
 
     to_up_s: float
     to_first_row_s: float
+    open_s: float  # `BlockingNode.open` on an existing home, including the import of meshnode
+    open_cpu_s: float
+    import_cpu_s: float  # the part of `open_cpu_s` that `from meshnode import BlockingNode` takes
 
 
 class FanOut(Figure, frozen=True, kw_only=True):

@@ -21,7 +21,7 @@ from meshnode.bench.homes import (
     log_end,
     open_read_only,
 )
-from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, fail_on_timeout, free_port
+from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, fail_on_timeout, free_port, run_module
 from meshnode.bench.results import CatchUp, Live, Start, Window, latency_summary, safe_ratio
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
@@ -61,14 +61,34 @@ async def pair(folder: Path) -> AsyncIterator[Pair]:
 
 
 async def start(both: Pair) -> Start:
-    """Start `b` after a row was written at `a`."""
+    """Open `b` as an embedded node, then start it after a row was written at `a`."""
     await both.b.stop()
+    open_s, open_cpu_s, import_cpu_s = await _open_embedded(both.b)
     key = f"start-{both.written}-{time.time_ns()}"
     await both.a.client.put(TABLE, {"id": key}, values(0))
     await both.b.start()
     up = time.perf_counter()
     seen = await both.b.has(f"SELECT 1 FROM {TABLE} WHERE id = ?", key)  # noqa: S608  # our own name
-    return Start(to_up_s=up - both.b.started, to_first_row_s=seen - both.b.started)
+    return Start(
+        to_up_s=up - both.b.started,
+        to_first_row_s=seen - both.b.started,
+        open_s=open_s,
+        open_cpu_s=open_cpu_s,
+        import_cpu_s=import_cpu_s,
+    )
+
+
+async def _open_embedded(stopped: NodeProcess) -> list[float]:
+    """Open a stopped node's home in a new process, and return the times that `open_time.py` prints."""
+    async with (
+        run_module("meshnode.bench.open_time", str(stopped.home.path), LOOPBACK, str(stopped.port)) as process,
+        fail_on_timeout(TIMEOUT_S, "the embedded node did not open"),
+    ):
+        assert process.stdout is not None
+        times = (await process.stdout.read()).split()
+    if not times:
+        raise StoreError(f"the embedded node in {stopped.home.path} did not open")
+    return [float(each) for each in times]
 
 
 async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> tuple[CatchUp, tuple[Window, ...]]:

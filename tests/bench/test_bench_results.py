@@ -50,7 +50,7 @@ WHOLE = Figures(
     goodput=Goodput(bare_mb_per_s=16.0, own_mb_per_s=40.0),
     author=Author(per_s=12_500.0, fsyncs_per_1000=2.1, single_per_s=400.0, event_bytes=350.0),
     apply=Apply(per_s=15_000.0, verify_per_s=19_000.0, fsyncs_per_1000=2.0, cpu_us_per_event=101.0),
-    start=Start(to_up_s=0.5, to_first_row_s=0.6),
+    start=Start(to_up_s=0.5, to_first_row_s=0.6, open_s=0.4, open_cpu_s=0.35, import_cpu_s=0.3),
     catch_up=CATCH_UP,
     live=Live(writes=100, median_ms=2.5, p99_ms=9.0, max_ms=12.0),
     fan_out=FanOut(events=1_000, peers=8, one_cpu_s=0.2, all_cpu_s=0.4),
