@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
-from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
@@ -97,13 +97,14 @@ class LinkFacts:
     members: tuple[Reachability, ...] = ()
     peers: tuple[Reachability, ...] = ()  # addresses from the `peers` setting
     retired: bool = False  # this device is retired
+    reachable: bool = True  # False if the node runs in an application without a control socket
 
 
 async def probe_links(context: DiagnosticContext) -> LinkFacts:
     """Read each peer's connection and dial state."""
     status = await context.status()
     if not status.reachable:
-        raise CheckSkippedError("the node runs in an application without a control socket")
+        return LinkFacts(True, reachable=False)
     if not context.running:
         others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
         return LinkFacts(False, members=tuple(others))
@@ -124,6 +125,8 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
 
 def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     """Report each unreachable peer with the dialer's reason."""
+    if not facts.reachable:
+        return passed("links", "not checked, because the node runs in an application without a control socket")
     if not facts.running:
         return passed("links", f"the node is not running; not connecting to {pluralize(len(facts.members), 'peer')}")
     if not facts.online:
