@@ -1,3 +1,3 @@
 """Leave out the control server and the dashboard, unless the program imports them itself."""
 
-excludedimports = ["meshnode.control.server"]
+excludedimports = ("meshnode.control.server",)

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TypeAlias
 
 from meshnode.home.config import Config
 from meshnode.model.site import SiteKey
+from meshnode.net.host.addresses import Address
+
+DialFilter: TypeAlias = Callable[[Address], bool]
+"""Returns whether an address may be dialed. `meshnode.testing` uses this to partition a mesh."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,3 +25,4 @@ class NetworkSettings:
     config: Config  # with the port resolved
     port_asked: bool  # the port was set explicitly, so there is no fallback
     publishing: bool  # False while the database may be a restored copy (profile §8.8)
+    may_dial: DialFilter | None = None

@@ -6,7 +6,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Self, Unpack
+from typing import Self, TypeVar, Unpack
 
 from meshnode.api.views.common import (
     ChangeView,
@@ -53,23 +53,17 @@ class BlockingNode(BlockingTables[Node]):
         `deliver` runs the callbacks: an executor, or a function that schedules a call, such as `CallQueue.put`. By
         default they run in order on a dedicated thread. A node that is still open is closed when the program exits.
         """
-        loop = LoopThread("meshnode-node")
-        try:
-            opened = Node.open(
-                home,
-                app=app,
-                database=database,
-                invite=invite,
-                control=control,
-                patience_s=patience_s,
-                freeze=freeze,
-                **settings,
-            )
-            node = loop.call(lambda: _start(opened, loop))
-        except BaseException:
-            loop.close()
-            raise
-        return cls(node, loop, deliver)
+        node = Node.open(
+            home,
+            app=app,
+            database=database,
+            invite=invite,
+            control=control,
+            patience_s=patience_s,
+            freeze=freeze,
+            **settings,
+        )
+        return start_blocking(cls, node, deliver)
 
     @property
     def home(self) -> Home:
@@ -172,6 +166,8 @@ class BlockingNode(BlockingTables[Node]):
     invite = blocking(Node.invite)
     invited = blocking(Node.invited)
     invites = blocking(Node.invites)
+    join = blocking(Node.join)
+    join_status = blocking(Node.join_status)
     leave = blocking(Node.leave)
     members = blocking(Node.members)
     metrics = blocking(Node.metrics)
@@ -180,6 +176,8 @@ class BlockingNode(BlockingTables[Node]):
     nearby_close = blocking(Node.nearby_close)
     nearby_open = blocking(Node.nearby_open)
     notices = blocking(Node.notices)
+    pair = blocking(Node.pair)
+    pair_answer = blocking(Node.pair_answer)
     peers = blocking(Node.peers)
     policy = blocking(Node.policy)
     preview_retirement = blocking(Node.preview_retirement)
@@ -215,7 +213,16 @@ class BlockingNode(BlockingTables[Node]):
     # End of generated methods.
 
 
-async def _start(node: Node, loop: LoopThread) -> Node:
-    """Start the node, and have the loop close it on exit."""
+B = TypeVar("B", bound=BlockingNode)
+
+
+def start_blocking(kind: type[B], node: Node, deliver: Deliver | None) -> B:
+    """Start a node on a new thread, which closes it on exit, and return its blocking interface."""
+    loop = LoopThread("meshnode-node")
     loop.last = node.close
-    return await node.__aenter__()
+    try:
+        loop.call(node.__aenter__)
+    except BaseException:
+        loop.close()
+        raise
+    return kind(node, loop, deliver)

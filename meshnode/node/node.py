@@ -95,7 +95,7 @@ class Node(LocalNode):
         """Return a node that starts when entered: `async with Node.open(name="desk") as node:`.
 
         `home` is the directory for keys and settings (default: `MESHNODE_HOME`, or the platform's data directory).
-        Pass `app` instead to use the application's own home, `app_home(app)`, which `meshnode --app` also selects.
+        Pass `app` instead to use the application's own home, `app_home(app)`, which commands select with `--app`.
         `database` is the SQLite file for the tables (default: a file in the home). `settings` override `config.toml`
         for this run.
 
@@ -251,6 +251,7 @@ class Node(LocalNode):
             config=msgspec.structs.replace(config, port=config.port or self.home.port),
             port_asked=config.port not in (0, self.home.port),
             publishing=await self._may_publish(),
+            may_dial=self._options.may_dial,
         )
         await store_policy(self._runtime, config)
         self._runtime.started_ms = wall_ms()

@@ -14,6 +14,7 @@ from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.directory import Home
+from meshnode.home.network_settings import DialFilter
 
 
 class Settings(TypedDict, total=False):
@@ -48,6 +49,7 @@ class OpenOptions:
     database: Path | None = None
     invite: str = ""
     control: bool = False  # serve the control socket
+    may_dial: DialFilter | None = None
 
     def validated(self) -> OpenOptions:
         """Return these options. Raises ConfigError for an unknown setting or an invalid value."""

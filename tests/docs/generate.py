@@ -9,6 +9,7 @@ from enum import Enum
 from pathlib import Path
 
 import meshnode
+import meshnode.testing
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
 from meshnode.cli.registry import commands_by_group, examples_of
@@ -80,6 +81,11 @@ def python_api():
             value = getattr(meshnode, name)
             yield f"### {name}"
             yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
+    yield "## Testing"
+    yield "Import these names from `meshnode.testing`. See [Embedding](../embedding.md#test-your-application)."
+    for name in meshnode.testing.__all__:
+        yield f"### {name}"
+        yield from describe_class(getattr(meshnode.testing, name))
 
 
 def group_of(value):

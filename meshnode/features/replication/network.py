@@ -472,6 +472,8 @@ class Network:
     # --- dialing
 
     async def _dial(self, address: Address, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        if self.settings.may_dial is not None and not self.settings.may_dial(address):
+            raise TransportError(f"{address.text()} is on the other side of a partition")
         log_event(logger, logging.DEBUG, LogEvent.DIALING, peer=short_text(expect_site or b""), address=address.text())
         try:
             link = await self._endpoint.dial(
