@@ -40,7 +40,7 @@ equal: True
 """,
 }
 TESTED_ELSEWHERE = {
-    ROOT / "examples" / f"{name}.py" for name in ("adopt_existing", "django_users", "notes_tk", "todo_web")
+    ROOT / "examples" / f"{name}.py" for name in ("adopt_existing", "diary_qt", "django_users", "notes_tk", "todo_web")
 }
 
 
