@@ -59,7 +59,15 @@ if TYPE_CHECKING:
     from meshnode.api.views.events import EventPage, EventQuery, EventView
     from meshnode.api.views.members import LeaveView, MemberView, RecordView
     from meshnode.api.views.metrics import MetricView, Sample
-    from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, JoinView, NearbyView, OpenInviteView
+    from meshnode.api.views.pairing import (
+        CandidateView,
+        InvitedView,
+        InviteView,
+        JoinStatus,
+        JoinView,
+        NearbyView,
+        OpenInviteView,
+    )
     from meshnode.api.views.reconcile import (
         ComparedEvent,
         ComparedRowView,
@@ -184,6 +192,7 @@ __all__ = [
     "InviteError",
     "InviteView",
     "InvitedView",
+    "JoinStatus",
     "JoinView",
     "LaggingView",
     "LeaveView",
@@ -286,7 +295,7 @@ _MODULES = {
     "api.views.metrics": "MetricView Sample",
     "node.node": "Node",
     "node.open_options": "Settings",
-    "api.views.pairing": "CandidateView InviteView InvitedView JoinView NearbyView OpenInviteView",
+    "api.views.pairing": "CandidateView InviteView InvitedView JoinStatus JoinView NearbyView OpenInviteView",
     "features.backup.restore": "restore",
     "features.tables.table": "Table",
     "node.threaded": "BlockingIterator",

@@ -51,7 +51,15 @@ from meshnode.api.views.doctor import DoctorView
 from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
 from meshnode.api.views.members import LeaveView, MemberView, RecordView
 from meshnode.api.views.metrics import MetricView
-from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.api.views.pairing import (
+    CandidateView,
+    InvitedView,
+    InviteView,
+    JoinStatus,
+    JoinView,
+    NearbyView,
+    OpenInviteView,
+)
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
 from meshnode.api.views.schema import RemovedTableView
@@ -62,9 +70,11 @@ from meshnode.errors import (
     ClockExhaustedError,
     ConfigError,
     IdentityError,
+    InviteError,
     LockedError,
     MembershipError,
     NotFoundError,
+    PairingError,
     RegistrationError,
     TransportError,
 )
@@ -408,6 +418,38 @@ class Operations:
 
         Raises BundleError, and imports nothing, if the bundle is damaged or is for another mesh or device.
         """
+
+    # --- Joining another mesh
+
+    @operation("joining", raises=(InviteError, PairingError, MembershipError, BusyError), waits=True)
+    async def join(
+        self, invite: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 60.0
+    ) -> JoinView:
+        """Move this device and its rows into the mesh of an invite. Tables and subscriptions stay valid.
+
+        The rows of both sides survive. Of two values for one cell the newer wins, and the other is kept as a conflict.
+        The device is backed up first, and a failure changes nothing. An invite to its own mesh has no effect.
+
+        Raises UsageError if its mesh has other members, unless `leave_members` confirms that they stay behind, and if
+        it has rows and `merge` is false. `name` renames the device. `timeout_s` limits the search for the inviter.
+        """
+
+    @operation("joining", raises=(PairingError, MembershipError, BusyError), waits=True)
+    async def pair(
+        self, device: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 30.0
+    ) -> JoinView:
+        """Do what `join` does, through a nearby device that is open to pairing, given by name, id or `host:port`.
+
+        While this runs, show the user the digits from `join_status`, and pass the answer to `pair_answer`.
+        """
+
+    @operation("joining", reads=True)
+    async def join_status(self) -> JoinStatus:
+        """Return the progress of a running `join` or `pair`."""
+
+    @operation("joining", raises=(NotFoundError,))
+    async def pair_answer(self, code: str, *, yes: bool) -> JoinStatus:
+        """Tell a running `pair` whether the other device shows the digits `code`."""
 
     # --- Pairing
 

@@ -13,6 +13,7 @@ from meshnode.api.operation import Operation
 from meshnode.api.views.common import Receipt, WaitResult
 from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
+from meshnode.features.joining.home_files import finish_merge
 from meshnode.features.retention import maintenance
 from meshnode.features.tables.row_writes import Write
 from meshnode.features.tables.table_access import TableAccess
@@ -111,6 +112,8 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
 
 def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False) -> Storage:
     """Open the home's database, read-only without `key`. A writer first moves it out of an adopted file."""
+    if key is not None:
+        finish_merge(home, key)
     if key is not None and _is_in_adopted_file(database_of(home, key)):
         from meshnode.features.adoption.store_move import move_store_out
 

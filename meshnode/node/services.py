@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from meshnode.features.doctor.service import DoctorService
     from meshnode.features.identity.service import IdentityService
     from meshnode.features.integrity.service import IntegrityService
+    from meshnode.features.joining.service import JoinService
     from meshnode.features.members.queries import MemberQueries
     from meshnode.features.members.service import MemberService
     from meshnode.features.mismatches.service import TableDetailService
@@ -164,6 +165,12 @@ class Services:
         from meshnode.features.pairing.service import PairingService
 
         return PairingService(self._runtime, self.mesh)
+
+    @cached_property
+    def joining(self) -> JoinService:
+        from meshnode.features.joining.service import JoinService
+
+        return JoinService(self._runtime, self.mesh, self.adoption, self.definitions.attach)
 
     @cached_property
     def clock(self) -> ClockService:

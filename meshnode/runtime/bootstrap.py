@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from meshnode.api.views.common import MeshCreatedView
+from meshnode.api.views.pairing import JoinView
+from meshnode.engine.core.context import Context
 from meshnode.engine.members.authority import issue_initial_records
 from meshnode.engine.members.membership import add_records
 from meshnode.errors import PairingError, UsageError
@@ -20,6 +22,7 @@ from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import run_in_thread_shielded
 
 SEED_BYTES = 32
@@ -72,12 +75,31 @@ def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str
 
     def store_records(engine: Engine) -> None:
         with engine.context.transaction() as tx:
-            add_records(engine.context, tx, mesh.records, peer=mesh.inviter)
-            if not engine.context.membership.is_peer(key.site, key.public_key):
-                raise PairingError("the inviter's records do not make this device a member: ask for another invite")
-            peers.save_address(tx, mesh.inviter, mesh.address, engine.context.env.wall_ms())
+            store_admission(engine.context, tx, mesh)
 
     return settle(home, key, mesh.mesh_id, mesh.founder, name, store_records)
+
+
+def store_admission(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
+    """Store the inviter's records and address. Raises PairingError unless they make this device a member."""
+    assert context.key is not None
+    add_records(context, tx, mesh.records, peer=mesh.inviter)
+    if not context.membership.is_peer(context.key.site, context.key.public_key):
+        raise PairingError("the inviter's records do not make this device a member: ask for another invite")
+    peers.save_address(tx, mesh.inviter, mesh.address, context.env.wall_ms())
+
+
+def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_name: str) -> JoinView:
+    """Describe a completed join."""
+    return JoinView(
+        site=site_text(key.site),
+        short=short_text(key.site),
+        name=name,
+        mesh_tag=mesh_tag(mesh.mesh_id).hex(),
+        home=str(home.path),
+        inviter=site_text(mesh.inviter),
+        inviter_name=inviter_name,
+    )
 
 
 def settle(home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, fill: Callable[[Engine], None]) -> int:

@@ -13,6 +13,7 @@ from typing import Any
 from support.api import Api, ResponseValidator
 from support.memory_node import MemoryNode
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_of_homes
+from support.separate import invite, separate
 
 from meshnode import Node
 from meshnode.api.views.pairing import InvitedView
@@ -85,6 +86,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
             "policy",
             "config",
             "frontier",
+            "join-status",
         ):
             await ask(name)
         await ask("doctor", checks=["disk", "clock"])
@@ -98,7 +100,8 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         await _adoption(ask, tmp_path / "app.db")
         await _members(ask)
         missing = {each.name for each in ROUTES.values()} - ask.asked
-    assert missing == {"decide", "nearby-answer", "resume"}  # need another device or a copy; see below
+    # These need another device or a copy; see below.
+    assert missing == {"decide", "nearby-answer", "resume", "join", "pair", "pair-answer"}
 
 
 async def _rows(ask: Asker) -> None:
@@ -211,6 +214,27 @@ async def test_operations_involving_another_device_answer_as_documented(tmp_path
         await ask("nearby", seen="open")
         assert (await ask("nearby-answer", code="012345", yes=True))["state"] == "joined"
         await ask("resume")
+
+
+async def test_joining_operations_answer_as_documented(tmp_path: Path) -> None:
+    async with (
+        separate(tmp_path / "a") as a,
+        separate(tmp_path / "b") as b,
+        separate(tmp_path / "c") as c,
+        ControlServer(a, a.home),
+    ):
+        ask = Asker(Api(a.home.socket_path))
+        assert await ask.fails("join", invite="typo") == (400, "InviteError")
+        assert await ask.fails("pair-answer", code="000000", yes=True) == (404, "NotFoundError")
+        assert (await ask("join", invite=await invite(b)))["inviter_name"] == "b"
+        pairing = asyncio.create_task(ask("pair", device=(await c.nearby_open()).addresses[0], leave_members=True))
+        code = (await c.nearby(seen="open", timeout_s=PATIENCE_S)).code
+        async with asyncio.timeout(PATIENCE_S):
+            while (await ask("join-status"))["code"] != code:
+                pass
+        await ask("pair-answer", code=code, yes=True)
+        await c.nearby_answer(code, yes=True)
+        assert (await pairing)["inviter_name"] == "c"
 
 
 async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:

@@ -51,11 +51,19 @@ from meshnode.api.views.discovery import (
 from meshnode.api.views.doctor import DoctorView, FindingView
 from meshnode.api.views.members import LeaveView, MemberView, RecordView
 from meshnode.api.views.metrics import MetricView, single
-from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.api.views.pairing import (
+    CandidateView,
+    InvitedView,
+    InviteView,
+    JoinStatus,
+    JoinView,
+    NearbyView,
+    OpenInviteView,
+)
 from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
 from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.errors import NotFoundError, PairingError, UsageError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.features.settings.service import config_view, receipt_of
 from meshnode.features.status.overview import SOFTWARE
@@ -295,6 +303,24 @@ class MemoryNode:
         self.asked_of.append((invite_id, seen))
         states = [state for state in self.becomes if state.state != seen]
         return states[0] if states else InvitedView(state=seen)
+
+    async def join(
+        self, invite: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 60.0
+    ) -> JoinView:
+        raise PairingError("the inviter cannot be reached")
+
+    async def pair(
+        self, device: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 30.0
+    ) -> JoinView:
+        if not merge:
+            raise UsageError("there is already a node in this home, and it has rows")
+        raise PairingError("the other device cannot be reached")
+
+    async def join_status(self) -> JoinStatus:
+        return JoinStatus()
+
+    async def pair_answer(self, code: str, *, yes: bool) -> JoinStatus:
+        raise NotFoundError("this device is not waiting for a comparison of these digits")
 
     async def invites(self) -> list[OpenInviteView]:
         return list(self.open_invites)

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
+
+from meshnode.model.formatting import quoted
+
+_NAMES_LISTED = 8
 
 
 class PairingView(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,3 +86,25 @@ class JoinView(PairingView, frozen=True, kw_only=True):
     home: str
     inviter: str
     inviter_name: str
+    backup: str = ""  # after a merge: the backup of the device as it was before
+
+
+class JoinStatus(PairingView, frozen=True, kw_only=True):
+    """The progress of `Node.join` or `Node.pair`."""
+
+    phase: str = ""  # pairing, confirm (compare the digits), backup, reading, signing; empty if no join is running
+    done: int = 0  # units of work in this phase
+    total: int = 0
+    message: str = ""  # why pairing is waiting
+    code: str = ""  # six digits that must match on both screens
+    name: str = ""  # the other device's self-reported name
+
+
+def leaving_text(names: Sequence[str]) -> str:
+    """Explain what happens to the other members, given by name, when this device joins another mesh."""
+    listed = ", ".join(map(quoted, names[:_NAMES_LISTED])) + (" and more" if len(names) > _NAMES_LISTED else "")
+    return (
+        f"joining another mesh leaves the other members ({listed}) behind. They keep their rows and their mesh, but "
+        "no longer sync with this device, which takes along only the writes that it has received. Each can follow "
+        "with `meshnode join INVITE --merge`."
+    )

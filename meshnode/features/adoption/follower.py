@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -110,6 +111,15 @@ class Follower:
         while (step := await self.step()).more and time.monotonic() < deadline:
             pass
         return step
+
+    @asynccontextmanager
+    async def suspended(self) -> AsyncIterator[None]:
+        """Run no rounds during the block, and continue afterwards as after a restart."""
+        async with self.lock:
+            try:
+                yield
+            finally:
+                self.copy = WorkingCopy(self.copy.session.file_no, self.path, self.host)
 
     async def close(self) -> None:
         """Wait for the current round, and run no more."""

@@ -7,8 +7,8 @@ import math
 import os
 import stat
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -190,6 +190,19 @@ class AdoptionService:
         finally:
             self._tasks = None
             await cancel_and_wait(*tasks.values())
+
+    @property
+    def sessions(self) -> list[Session]:
+        """The state of each adopted file, as of its last round."""
+        return [follower.copy.session for follower in self._followers.values()]
+
+    @asynccontextmanager
+    async def suspended(self) -> AsyncIterator[None]:
+        """Pause the node and run no rounds during the block, which may change the files' state in the store."""
+        async with self._changing, self._paused(), AsyncExitStack() as stack:
+            for follower in list(self._followers.values()):
+                await stack.enter_async_context(follower.suspended())
+            yield
 
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T]) -> T:
         """Run a job on the base of the file that shows a table, between two rounds, and check out its writes."""

@@ -64,9 +64,9 @@ class Projection:
     def apply(self, page: ProjectionPage) -> bool:
         """Apply a page atomically. Return False if the caller must resubscribe from `at`.
 
-        Raises ConfigError for a page from another mesh.
+        Raises ConfigError for a page from another mesh, unless the same device has moved there.
         """
-        if self.at.mesh not in ("", page.mesh):
+        if self.at.mesh not in ("", page.mesh) and self.at.site != page.site:
             raise ConfigError("this database is a copy of another mesh; attach a different file to this node")
         if self._is_idle(page):
             self.at = msgspec.structs.replace(self.at, seq=page.seq)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from meshnode.api.views.common import IdentityView
 from meshnode.engine.delivery.incarnation import switch_site
-from meshnode.errors import PairingError, UsageError
+from meshnode.errors import UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.home.database_file import database_of
@@ -38,15 +38,14 @@ async def renew(
 
     Raises InviteError and PairingError as `join` does, and UsageError if the invite is for another mesh.
     """
-    from meshnode.features.pairing.invite_join import pair  # loads QUIC
+    from meshnode.features.pairing.invite_join import check_not_expired, pair  # loads QUIC
 
     asked, called = parse_invite_untrusted(invite), name or home.config.name
     check_name(called)
-    if asked.expired(wall_ms()):
-        raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
+    check_not_expired(asked)
     finish_renewal(home)
     if _read(home, meta.MESH_ID) != asked.mesh_id:
-        raise UsageError("the invite is for another mesh: use a separate home for each mesh")
+        raise UsageError("the invite is for another mesh: move this device there with `meshnode join --merge`")
     former = _read(home, meta.SITE)
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
     joined, address = await pair(asked, key, home.config, called, timeout_s, tell)

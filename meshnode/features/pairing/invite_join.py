@@ -21,14 +21,14 @@ from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.lock import acquire_lock
-from meshnode.model.site import SiteKey, mesh_tag, short_text, site_text
+from meshnode.model.site import SiteKey, mesh_tag, short_text
 from meshnode.net.host.adapters import loopback_selection
 from meshnode.net.host.addresses import Address, parse_address, parse_host
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.endpoint import ALPN_PAIRING, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
-from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
@@ -53,9 +53,9 @@ async def join(
 ) -> JoinView:
     """Join a mesh with an invite. Afterwards, `Node(home)` runs this device.
 
-    `home` must not contain a node yet. `name` is the device name shown to other members (default: the host name), and
-    `tell` receives progress messages. If the invite requires approval, this waits until the invite expires. A failed
-    attempt can be repeated with the same invite and home.
+    `home` must not contain a node yet; one that does joins with `Node.join`. `name` is the device name shown to other
+    members (default: the host name), and `tell` receives progress messages. If the invite requires approval, this
+    waits until the invite expires. A failed attempt can be repeated with the same invite and home.
 
     Raises InviteError for a malformed invite, PairingError if it has expired or the inviter is unreachable or refuses,
     UsageError if `home` already contains a node, and BusyError if another process is using it.
@@ -63,8 +63,7 @@ async def join(
     device = home if isinstance(home, Home) else Home(Path(home))
     asked, called = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
     check_name(called)
-    if asked.expired(wall_ms()):
-        raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
+    check_not_expired(asked)
     device.refuse_founded()
     device.prepare()
     with await acquire_lock(device.lock_path, "join"):
@@ -84,17 +83,10 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: P
     return join_view(home, key, mesh, name, joined.inviter_name)
 
 
-def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_name: str) -> JoinView:
-    """Describe a completed join."""
-    return JoinView(
-        site=site_text(key.site),
-        short=short_text(key.site),
-        name=name,
-        mesh_tag=mesh_tag(mesh.mesh_id).hex(),
-        home=str(home.path),
-        inviter=site_text(mesh.inviter),
-        inviter_name=inviter_name,
-    )
+def check_not_expired(invite: Invite) -> None:
+    """Raise PairingError if the invite has expired."""
+    if invite.expired(wall_ms()):
+        raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
 
 
 async def pair(

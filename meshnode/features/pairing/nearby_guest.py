@@ -12,7 +12,7 @@ from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView, NearbyDeviceView
 from meshnode.errors import PairingError, TransportError, UsageError
-from meshnode.features.pairing.invite_join import dialing_endpoint, join_view
+from meshnode.features.pairing.invite_join import dialing_endpoint
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
@@ -25,7 +25,7 @@ from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.endpoint import ALPN_NEARBY, Endpoint, Link
-from meshnode.runtime.bootstrap import SEED_BYTES, check_name, initialize_joined_home
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
@@ -133,20 +133,23 @@ async def pair_nearby(
     with await acquire_lock(device.lock_path, "pair"):
         device.begin(JOINING)  # checks again under the lock
         key = device.write_site_key(secrets.token_bytes(SEED_BYTES))
-        return await _pair(device, key, called, where, ask, timeout_s)
+        mesh, host_name = await pair_as_guest(device.config, key, called, where, ask, timeout_s)
+        initialize_joined_home(device, key, mesh, called)
+        return join_view(device, key, mesh, called, host_name)
 
 
-async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float) -> JoinView:
-    addresses, expected = await _resolve(home.config, where, timeout_s)
+async def pair_as_guest(
+    config: Config, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float
+) -> tuple[JoinedMesh, str]:
+    """Find the host and run the handshake. Return its mesh and its name."""
+    addresses, expected = await _resolve(config, where, timeout_s)
     async with dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))
         host, at = link.site, parse_address(link.remote_address)
         ends = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
         welcome, host_name = await run_guest(link, ends, ask, name=name, nonce=nonce, now_ms=wall_ms)
-    mesh = welcome.at(host, Address(at.host, welcome.port).text())
-    initialize_joined_home(home, key, mesh, name)
-    return join_view(home, key, mesh, name, host_name)
+    return welcome.at(host, Address(at.host, welcome.port).text()), host_name
 
 
 async def _resolve(config: Config, where: str, timeout_s: float) -> tuple[list[Address], bytes | None]:

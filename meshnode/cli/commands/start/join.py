@@ -1,4 +1,6 @@
-"""Join a mesh with an invite, and create this device's home.
+"""Join a mesh with an invite.
+
+A device that already has rows needs --merge, which backs it up and brings them along. Its node may be running.
 
 Pass `-` as INVITE to read it from standard input, because other users of this machine can see command lines. An invite
 works once.
@@ -10,9 +12,9 @@ import argparse
 import math
 import sys
 
-from meshnode.api.views.pairing import JoinView
 from meshnode.cli import connect
-from meshnode.cli.output import print_progress, print_result, printable
+from meshnode.cli.joining import merge_home, print_joined
+from meshnode.cli.output import print_progress
 from meshnode.cli.passphrase import add_protection_flags
 from meshnode.cli.prompts import ask
 from meshnode.errors import UsageError
@@ -35,8 +37,13 @@ def run(options: argparse.Namespace) -> int:
     invite = parse_invite_untrusted(text)
     if not options.yes and not _confirmed(invite, from_stdin):
         raise UsageError("not joined: confirm at the prompt or pass --yes")
-    joined = connect.run(_join(options, text))
-    print_joined(joined, options.output)
+    home = connect.resolve_home(options)
+    if home.founded:
+        return merge_home(options, "join", lambda node, **choices: node.join(text, **choices))
+    from meshnode.features.pairing.invite_join import join
+
+    joining = join(home, text, name=options.name, timeout_s=options.timeout, tell=print_progress)
+    print_joined(connect.run(joining), options.output)
     return 0
 
 
@@ -50,17 +57,11 @@ def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> 
         metavar="S",
         help=f"seconds to look for {whom} (default: {seconds})",
     )
-    add_protection_flags(parser)
-
-
-def print_joined(joined: JoinView, output: str) -> None:
-    """Print the new membership and the next step."""
-    text = (
-        f"This device ({printable(joined.name)!r}, site {joined.short}) is now a member of mesh {joined.mesh_tag}, "
-        f"admitted by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]}).\n"
-        "Next: run `meshnode up` to start the node."
+    parser.add_argument("--merge", action="store_true", help="bring this device's rows into the other mesh")
+    parser.add_argument(
+        "--leave-members", action="store_true", help="join even though this device's mesh has other members"
     )
-    print_result(joined, output, text)
+    add_protection_flags(parser)
 
 
 def check_timeout(options: argparse.Namespace) -> None:
@@ -76,13 +77,6 @@ def invite_text(options: argparse.Namespace) -> tuple[str, bool]:
     if sys.stdin.isatty():
         return input("Paste the invite, then press Enter: "), False
     return sys.stdin.read(_INVITE_CHARACTERS), True
-
-
-async def _join(options: argparse.Namespace, text: str) -> JoinView:
-    from meshnode.features.pairing.invite_join import join
-
-    home = connect.resolve_home(options)
-    return await join(home, text, name=options.name, timeout_s=options.timeout, tell=print_progress)
 
 
 def _confirmed(invite: Invite, from_stdin: bool) -> bool:

@@ -7,7 +7,7 @@ from typing import Final
 from meshnode.control.web.display import roster
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
-from meshnode.control.web.pages import members_actions
+from meshnode.control.web.pages import joining, members_actions
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 
 ROWS: Final = 256  # the maximum mesh size
@@ -77,10 +77,11 @@ PAGE: Final = Page(
     fragments=(
         Fragment("asking", _TICK, _asking),
         Fragment("pairing", _TICK, _pairing),
+        Fragment("joining", _TICK, joining.context),
         Fragment("device", _TICK, _device),
         Fragment("members", _TICK, _members),
     ),
-    actions=members_actions.ACTIONS,
+    actions=members_actions.ACTIONS | joining.ACTIONS,
     count=lambda status: len(status.asking),
     urgent=True,
 )

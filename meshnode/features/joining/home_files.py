@@ -1,0 +1,61 @@
+"""The files of a home that belong to its mesh, and their replacement around the switch of the database.
+
+The file `merging` names the old mesh while the database may or may not have switched. `finish_merge` completes or
+abandons the rest, so a crash leaves the device wholly in one mesh.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from meshnode.errors import StoreError, reason_of
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
+from meshnode.model.site import SiteKey, mesh_tag
+from meshnode.store.sqlite import meta
+from meshnode.util.private_files import sync_folder, write_private
+
+BACKUPS: Final = "before-merge"  # the folder in the home
+_MARKER: Final = "merging"
+
+
+def backup_path(home: Home, now_ms: int) -> Path:
+    """Return the path for a new backup, in a folder that only this user can read."""
+    stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
+    return _folder(home) / f"{stamp}.backup"
+
+
+def begin_merge(home: Home, old_mesh_id: bytes) -> None:
+    """Record that the database is about to switch. The manifest is written again when the database is next opened."""
+    write_private(home.path / _MARKER, old_mesh_id)
+    home.manifest_path.unlink(missing_ok=True)
+    sync_folder(home.path)
+
+
+def finish_merge(home: Home, key: SiteKey) -> None:
+    """Set the old mesh's recovery key aside if the database has switched. Call this with the home locked."""
+    marker = home.path / _MARKER
+    if not marker.exists() or not home.database_path.exists():
+        return
+    with closing(database_of(home, key).reader()) as reader, reader.snapshot() as tx:
+        mesh_id = meta.read_bytes(tx, meta.MESH_ID)
+    try:
+        old_mesh_id = marker.read_bytes()
+        if mesh_id != old_mesh_id and home.recovery_key_path.exists():
+            home.recovery_key_path.replace(_folder(home) / f"recovery-{mesh_tag(old_mesh_id).hex()}.key")
+            sync_folder(home.path)
+        marker.unlink()
+    except OSError as error:
+        raise StoreError(f"cannot finish the merge in {home.path}: {reason_of(error)}") from error
+
+
+def _folder(home: Home) -> Path:
+    folder = home.path / BACKUPS
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+    except OSError as error:
+        raise StoreError(f"cannot create {folder}: {reason_of(error)}") from error
+    return folder

@@ -1,0 +1,109 @@
+"""Sign a device's rows and schema records for its new mesh (profile §10.5).
+
+The tables keep their values and the change feed gets no entries: only the ranks in the row states change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshnode.codec import cbor
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema.publishing import publish
+from meshnode.errors import MembershipError
+from meshnode.features.joining import winners
+from meshnode.features.joining.winners import Winner
+from meshnode.merge.rows import RowState
+from meshnode.model.changeset import without_mark
+from meshnode.model.event import Event, author_event
+from meshnode.model.hlc import ZERO, Hlc, hlc_of_rank, tick
+from meshnode.model.schema_records import SchemaBody
+from meshnode.store.log import event_log, held, schema_records, watermarks
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+
+
+def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> None:
+    """Append the collected winners to the empty log as this site's events, in order and at their original times."""
+    site_no, last = context.sites.number(tx, context.site), ZERO
+    groups: dict[int, watermarks.Group] = {}
+    for page in winners.pages(tx):
+        rows = []
+        for each in page:
+            # Superseded events are left out, so a receiver would wait for the rest of a marked changeset.
+            last = _writable_from(context, max(without_mark(hlc_of_rank(each.rank)), tick(last, 0)))
+            event = _sign(context, tx, each, last)
+            rows.append(
+                event_log.row(context.counters.allocate_position(), site_no, each.table_no, each.log_state, event)
+            )
+            _replace_rank(tx, each, event)
+            groups.setdefault(each.table_no, watermarks.Group(site_no, each.table_no)).reach(last)
+        event_log.append(tx, rows)
+        advance(len(page))
+    context.clock = max(context.clock, last)
+    held.recount(tx)
+    for group in groups.values():
+        group.advance(held=held.has_held(tx, site_no, group.table_no))
+    watermarks.save(tx, list(groups.values()))
+
+
+def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
+    """Return this site's version changes and definitions, and the definitions that its other tables were made from."""
+    versions = [body for site, body in schema_records.version_changes(tx) if site == context.site]
+    published = sorted(schema_records.definitions(tx), key=lambda each: (each.site == context.site, each.body.issued))
+    definitions = {
+        (body.schema, body.table): body
+        for site, body in published
+        if site == context.site or (not body.removed and context.tables.entry(tx, body.schema, body.table).registered)
+    }
+    return [*(replace(each, after=without_mark(each.after)) for each in versions), *definitions.values()]
+
+
+def sign_schema(context: Context, tx: Tx, bodies: Sequence[SchemaBody]) -> None:
+    """Publish the result of `own_schema`."""
+    for body in bodies:
+        publish(context, tx, body)
+
+
+def _writable_from(context: Context, hlc: Hlc) -> Hlc:
+    """Return the first reading from `hlc` on that the mesh accepts. The site may have been a reader there before."""
+    membership, site = context.membership, context.site
+    later = (tick(start, 0) for start in membership.by_site[site].role_starts if start >= hlc)
+    for each in chain([hlc], later):
+        if membership.judge(site, reading := membership.skip_voids(site, each)) is None:
+            return reading
+    raise MembershipError("this device may not write to the other mesh; nothing was changed")
+
+
+def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc) -> Event:
+    assert context.key is not None
+    entry = context.tables.numbered(tx, winner.table_no)
+    key: Any = cbor.decode_untrusted(winner.key_bytes)
+    return author_event(
+        context.key,
+        context.mesh_id,
+        schema=entry.schema,
+        table=entry.name,
+        row_key=key,
+        columns=winner.columns,
+        hlc=hlc,
+    )
+
+
+def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:
+    """Point the row's state at the new event. A cell whose value was lost before the merge is forgotten."""
+    state = row_states.get(tx, winner.table_no, winner.key_bytes)
+    if state is None:
+        return
+    old, new, carried = winner.rank, event.rank, winner.columns or ()
+    replaced = RowState(
+        new if state.tombstone == old else state.tombstone,
+        new if state.upsert == old else state.upsert,
+        {name: new if rank == old else rank for name, rank in state.columns.items() if rank != old or name in carried},
+    )
+    sql = "UPDATE meshnode_rows SET state = ? WHERE table_no = ? AND key = ?"
+    tx.execute(sql, (replaced.pack(), winner.table_no, winner.key_bytes))

@@ -1,0 +1,187 @@
+"""Operations that move a device, with its rows, into another mesh (profile §10.5)."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
+from meshnode.errors import BusyError, NotFoundError, UsageError
+from meshnode.features.adoption.service import AdoptionService
+from meshnode.features.joining import adopted
+from meshnode.features.joining.progress import JoinProgress
+from meshnode.features.joining.switch import has_rows
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
+from meshnode.features.replication.mesh import Mesh
+from meshnode.home.config import Config
+from meshnode.home.database_file import DatabaseFile
+from meshnode.model.site import SiteKey
+from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import named_sites
+from meshnode.util.tasks import cancel_and_wait
+
+if TYPE_CHECKING:
+    from meshnode.features.pairing.nearby_protocol import CodeComparison
+
+Handshake = Callable[[SiteKey, Config, str], Awaitable[tuple[JoinedMesh, str]]]
+"""Pairs a key under a device name. Returns the mesh and the name of the device that admitted it."""
+
+
+class JoinService:
+    """`reattach` hooks other services into a reopened engine."""
+
+    def __init__(self, runtime: Runtime, mesh: Mesh, adoption: AdoptionService, reattach: Callable[[], None]) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+        self._adoption = adoption
+        self._reattach = reattach
+        self._progress = JoinProgress()
+        self._answer: asyncio.Future[bool] | None = None
+
+    async def join(
+        self, invite: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 60.0
+    ) -> JoinView:
+        from meshnode.features.pairing.invite_join import check_not_expired, pair  # loads QUIC
+
+        self._runtime.check_open()
+        if not isinstance(invite, str):
+            raise UsageError("`invite` must be a string such as `(await node.invite()).invite`")
+        asked = parse_invite_untrusted(invite)
+        if asked.mesh_id == self._runtime.storage.engine.context.mesh_id:
+            return self._already_member(asked.mesh_id, asked.site, merge=merge)
+        check_not_expired(asked)
+
+        async def handshake(key: SiteKey, config: Config, called: str) -> tuple[JoinedMesh, str]:
+            joined, address = await pair(asked, key, config, called, timeout_s, self._progress.tell)
+            return JoinedMesh(asked.mesh_id, asked.founder, asked.site, joined.records, address), joined.inviter_name
+
+        return await self._join(handshake, name, timeout_s, merge=merge, leave_members=leave_members)
+
+    async def pair(
+        self, device: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 30.0
+    ) -> JoinView:
+        from meshnode.features.pairing.nearby_guest import pair_as_guest  # loads QUIC
+
+        self._runtime.check_open()
+
+        async def handshake(key: SiteKey, config: Config, called: str) -> tuple[JoinedMesh, str]:
+            return await pair_as_guest(config, key, called, device, self._ask, timeout_s)
+
+        return await self._join(handshake, name, timeout_s, merge=merge, leave_members=leave_members)
+
+    async def join_status(self) -> JoinStatus:
+        return self._progress.status
+
+    async def pair_answer(self, code: str, *, yes: bool) -> JoinStatus:
+        if self._answer is None or self._answer.done() or code != self._progress.status.code:
+            raise NotFoundError("this device is not waiting for a comparison of these digits")
+        self._answer.set_result(yes)
+        self._progress.begin("pairing")
+        return self._progress.status
+
+    async def _ask(self, comparison: CodeComparison) -> bool:
+        self._answer = asyncio.get_running_loop().create_future()
+        self._progress.status = JoinStatus(phase="confirm", code=comparison.code, name=comparison.name)
+        return await self._answer
+
+    async def _join(
+        self, handshake: Handshake, name: str, timeout_s: float, *, merge: bool, leave_members: bool
+    ) -> JoinView:
+        runtime, called = self._runtime, name or self._mesh.own_name
+        check_name(called)
+        if not 0 < timeout_s < math.inf:
+            raise UsageError(f"`timeout_s` must be a positive number of seconds, got {timeout_s}")
+        key = runtime.storage.engine.context.key
+        assert key is not None
+        with self._exclusively():
+            await self._check_ready(merge=merge, leave_members=leave_members)
+            config = self._mesh.settings.config if runtime.running else runtime.home.config
+            mesh, inviter_name = await self._until_closed(handshake(key, config, called))
+            if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
+                return self._already_member(mesh.mesh_id, mesh.inviter, merge=merge)
+            await self._check_ready(merge=merge, leave_members=leave_members)  # pairing can take minutes
+            switch = asyncio.ensure_future(self._switch(key, mesh, name))
+            try:
+                backup = await asyncio.shield(switch)
+            except asyncio.CancelledError:  # the node must not stay half stopped
+                await asyncio.gather(switch, return_exceptions=True)
+                raise
+        return msgspec.structs.replace(join_view(runtime.home, key, mesh, called, inviter_name), backup=backup)
+
+    @contextmanager
+    def _exclusively(self) -> Iterator[None]:
+        if self._progress.status.phase:
+            raise BusyError("this device is already joining a mesh")
+        self._progress.begin("pairing")
+        try:
+            yield
+        finally:
+            self._progress.begin("")
+
+    async def _until_closed(self, handshake: Awaitable[tuple[JoinedMesh, str]]) -> tuple[JoinedMesh, str]:
+        """Run the handshake, and raise ClosedError if the node closes first."""
+        pairing, closing = asyncio.ensure_future(handshake), asyncio.ensure_future(self._runtime.closing.wait())
+        try:
+            await asyncio.wait([pairing, closing], return_when=asyncio.FIRST_COMPLETED)
+            self._runtime.check_open()
+            return pairing.result()
+        finally:
+            await cancel_and_wait(*(each for each in (pairing, closing) if not each.done()))
+
+    async def _check_ready(self, *, merge: bool, leave_members: bool) -> None:
+        """Raise UsageError if joining needs a confirmation that was not given, or would lose something."""
+        storage, problems = self._runtime.storage, await self._adoption.flush(math.inf)
+        if not merge and await storage.read(has_rows):
+            raise UsageError(
+                f"there is already a node in {self._runtime.home.path}, and it has rows: pass --merge to bring them "
+                "into the other mesh, or choose another --home"
+            )
+        others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
+        if (names := [each.name for each in others if each.current]) and not leave_members:
+            raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
+        for path, problem in problems.items():
+            raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
+        rematched = adopted.tables_with_ids(self._adoption.sessions)
+        await storage.transact(lambda context, tx: adopted.check_no_open_conflicts(context, tx, rematched))
+
+    async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str) -> str:
+        from meshnode.features.joining.merge import merge_home  # loads the backup code
+
+        runtime, backups = self._runtime, list[str]()
+
+        def move() -> DatabaseFile:
+            rematched = adopted.tables_with_ids(self._adoption.sessions)
+            backups.append(merge_home(runtime.home, key, mesh, rematched, self._progress))
+            if name:
+                runtime.home.change_setting("name", name)
+            return runtime.storage.file
+
+        async with self._adoption.suspended():
+            try:
+                await runtime.storage.relocate(move)
+            finally:
+                self._reattach()
+                if runtime.running:
+                    self._mesh.settings = replace(self._mesh.settings, mesh_id=runtime.storage.engine.context.mesh_id)
+        runtime.storage.changed.ring()
+        return backups[0]
+
+    def _already_member(self, mesh_id: bytes, inviter: bytes, *, merge: bool) -> JoinView:
+        """Succeed without a change, so that an interrupted merge can simply be repeated."""
+        home, context = self._runtime.home, self._runtime.storage.engine.context
+        if inviter == context.site:
+            raise UsageError("this invite was created by this device: use it on the device that should join")
+        if context.membership.retired(context.site) is not None:
+            raise UsageError("this device was retired from that mesh: rejoin with `meshnode identity renew INVITE`")
+        if not merge:
+            raise UsageError(f"there is already a node in {home.path}, and it is a member of that mesh")
+        assert context.key is not None
+        mesh, known = JoinedMesh(mesh_id, context.founder, inviter, (), ""), context.membership.by_site.get(inviter)
+        return join_view(home, context.key, mesh, self._mesh.own_name, known.name if known else "")

@@ -1,0 +1,101 @@
+"""Move a database from its mesh to another, within one transaction (profile §10.5)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, Protocol
+
+from meshnode.codec import cbor
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import RESUMED
+from meshnode.errors import MembershipError
+from meshnode.features.joining import adopted, resign, winners
+from meshnode.model.hlc import ZERO
+from meshnode.model.membership import evaluate_membership
+from meshnode.model.record import READER
+from meshnode.runtime.bootstrap import JoinedMesh, store_admission
+from meshnode.store.delivery import outbound_stream
+from meshnode.store.log import removed_ranges
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.value_lookup import lookup_side
+
+# The tables and meta keys that describe the old mesh or its log, apart from the streams.
+_MESH_TABLES: Final = (
+    *("records", "keyring", "schema_records", "invites", "peers", "addresses", "told", "frontier", "reports"),
+    *("log_counts", "log_sums", "log", "removed", "reclaims", "watermarks", "receipts", "repeats", "changesets"),
+)
+_MESH_KEYS: Final = ("indirect_before_*", "schema_filter_*", "sent_covering_*", "former_horizon_*", meta.REWOUND_AT)
+
+
+class Reporter(Protocol):
+    """Receives the progress of the switch."""
+
+    def begin(self, phase: str, total: int) -> None:
+        """Start a phase with `total` units of work."""
+
+    def advance(self, done: int) -> None:
+        """Count more finished units."""
+
+
+def has_rows(tx: Tx) -> bool:
+    """Return whether the device has any rows, deletions or adopted files that a merge would bring along."""
+    sql = "SELECT 1 FROM meshnode_rows UNION ALL SELECT 1 FROM meshnode_log LIMIT 1"
+    return tx.execute(sql).fetchone() is not None or bool(adopted_files.read_all(tx))
+
+
+def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collection[int], reporter: Reporter) -> None:
+    """Continue in `mesh` with the same site and rows. The context must not be used afterwards.
+
+    `rematched` are the numbers of the adopted tables whose rows come from their file again.
+    """
+    brings_rows = has_rows(tx)
+    adopted.start_over(context, tx, rematched)
+    _keep_conflict_values(context, tx)
+    reporter.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
+    total, schema = winners.collect(context, tx, reporter.advance), resign.own_schema(context, tx)
+    _forget_mesh(context, tx)
+    _enter_mesh(context, tx, mesh)
+    if brings_rows and context.membership.by_site[context.site].role == READER:
+        # The rows predate the role, so the members would accept them.
+        raise MembershipError(
+            "this device is a reader in the other mesh and cannot add its rows: run `meshnode role DEVICE member` "
+            "there and join again, or join with a new home; nothing was changed"
+        )
+    resign.sign_schema(context, tx, schema)
+    reporter.begin("signing", total)
+    resign.sign_winners(context, tx, reporter.advance)
+
+
+def _keep_conflict_values(context: Context, tx: Tx) -> None:
+    """Copy the large values of conflicts out of the log, so that the conflicts can still be resolved."""
+    for conflict in [each for each in conflict_store.read_all(tx) if each.watched]:
+        for column, side in (("our_value", conflict.ours), ("their_value", conflict.theirs)):
+            if not side.kept and (found := lookup_side(tx, context.sites, side, conflict.column)).kept:
+                sql = f"UPDATE meshnode_conflicts SET {column} = ? WHERE id = ?"  # noqa: S608  # constant SQL
+                tx.execute(sql, (cbor.encode(found.value), conflict.id))
+
+
+def _forget_mesh(context: Context, tx: Tx) -> None:
+    outbound_stream.forget_all(tx)
+    for name in _MESH_TABLES:
+        tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL
+    tx.executemany("DELETE FROM meshnode_meta WHERE name GLOB ?", [(each,) for each in _MESH_KEYS])
+    tx.execute("DELETE FROM meshnode_notices WHERE site <> x''")
+    if context.next_position > 1:
+        sql = "INSERT INTO meshnode_removed (first, last, why) VALUES (1, ?, ?)"
+        tx.execute(sql, (context.next_position - 1, removed_ranges.COMPACTED))
+    for entry in context.tables.known(tx):
+        if entry.horizon != ZERO:  # it would drop the other mesh's older rows
+            context.tables.set_horizon(tx, entry, ZERO)
+
+
+def _enter_mesh(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
+    meta.write(tx, meta.MESH_ID, mesh.mesh_id)
+    meta.write(tx, meta.FOUNDER, mesh.founder)
+    meta.write(tx, RESUMED, 1)  # the site may have been in this mesh before, and written to it
+    context.mesh_id, context.founder = mesh.mesh_id, mesh.founder
+    context.set_membership(evaluate_membership([], mesh.founder))
+    store_admission(context, tx, mesh)

@@ -1,0 +1,151 @@
+"""Collect the writes that still decide a row, from the log and, where events were evicted, from the tables."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+import msgspec
+
+from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
+from meshnode.engine.apply.rematerialize import Rematerializer
+from meshnode.engine.core.context import Context
+from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
+from meshnode.merge.rows import RowState
+from meshnode.model.hlc import Rank
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx, UnreadableText
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import row_states
+from meshnode.store.tables.renames import with_current_names
+
+Columns = Mapping[str, Any] | None  # None for a delete
+
+
+class Winner(NamedTuple):
+    """An event, reduced to the cells that it still wins."""
+
+    rank: Rank
+    table_no: int
+    key_bytes: bytes
+    columns: Columns
+    log_state: int  # applied or held
+
+
+def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
+    """Copy the winners of all tables to a temporary table, and return their number. `advance` counts events read."""
+    tx.execute(
+        "CREATE TEMP TABLE meshnode_history (table_no, key, rank, position, state, PRIMARY KEY (table_no, key, rank))"
+        " WITHOUT ROWID"
+    )
+    tx.execute("CREATE TEMP TABLE meshnode_winners (rank PRIMARY KEY, table_no, key, columns, state)")
+    tx.executemany("INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged(tx, advance))
+    for entry in context.tables.known(tx):
+        number = context.tables.number(tx, entry)
+        tx.executemany("INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, NULL, ?)", _ranks(tx, number))
+        history = tx.execute(
+            "SELECT key, rank, position, state FROM temp.meshnode_history WHERE table_no = ?"
+            " ORDER BY key DESC, rank DESC",
+            (number,),
+        )
+        table = _TableWinners(context, tx, entry)
+        for key_bytes, events in groupby(history, itemgetter(0)):
+            for each in table.of_row(key_bytes, (event[1:] for event in events)):
+                values = (*each[:3], msgspec.msgpack.encode(each.columns), each.log_state)
+                tx.execute("INSERT INTO temp.meshnode_winners VALUES (?, ?, ?, ?, ?)", values)
+    tx.execute("DROP TABLE temp.meshnode_history")
+    return int(tx.execute("SELECT count(*) FROM temp.meshnode_winners").fetchone()[0])
+
+
+def pages(tx: Tx) -> Iterator[list[Winner]]:
+    """Yield the collected winners in ascending rank, then drop the temporary table."""
+    page: list[Winner] = []
+    size = 0
+    for rank, table_no, key, columns, state in tx.execute("SELECT * FROM temp.meshnode_winners ORDER BY rank"):
+        page.append(Winner(rank, table_no, key, msgspec.msgpack.decode(columns), state))
+        size += len(key) + len(columns)
+        if len(page) == BATCH_EVENTS or size >= BATCH_BYTES:
+            yield page
+            page, size = [], 0
+    if page:
+        yield page
+    tx.execute("DROP TABLE temp.meshnode_winners")
+
+
+def _logged(tx: Tx, advance: Callable[[int], None]) -> Iterator[tuple[int, bytes, Rank, int, int]]:
+    sql = "SELECT position, table_no, state, event, id_prefix FROM meshnode_log WHERE state <> ?"
+    for position, table_no, state, data, prefix in tx.execute(sql, (event_log.UNRESOLVED,)):
+        event = event_log.parse(event_log.checked_bytes(position, data, prefix))
+        advance(1)
+        yield table_no, event.key_bytes, event.rank, position, state
+
+
+def _ranks(tx: Tx, table_no: int) -> Iterator[tuple[int, bytes, Rank, int]]:
+    after = b""
+    while page := row_states.page(tx, table_no, after, ROWS_LOOKED_AT):
+        after = page[-1][0]
+        for key_bytes, state, _ in page:
+            yield from ((table_no, key_bytes, rank, event_log.APPLIED) for rank in _ranks_of(state))
+
+
+def _ranks_of(state: RowState) -> set[Rank]:
+    return set(filter(None, (state.tombstone, state.upsert, *state.columns.values())))
+
+
+class _TableWinners:
+    """Selects the winners of one table's rows.
+
+    Every rank of a row's state is a winner. So is the newest value of each column that the table does not accept, or
+    of every column if the table is missing, because another device may show it.
+    """
+
+    def __init__(self, context: Context, tx: Tx, entry: TableEntry) -> None:
+        self._tx = tx
+        self._no = context.tables.number(tx, entry)
+        self._table = context.destination(tx, entry)
+        self._rows = self._table and Rematerializer(context, tx, entry, self._table)
+
+    def of_row(self, key_bytes: bytes, events: Iterable[tuple[Rank, int | None, int]]) -> Iterator[Winner]:
+        """Yield the winners among a row's events, given from the highest rank down with their log positions."""
+        state = row_states.get(self._tx, self._no, key_bytes) or RowState()
+        in_state, seen, deleted, first = _ranks_of(state), set[str](), False, True
+        for rank, position, log_state in events:
+            if deleted and rank not in in_state:
+                continue
+            columns = self._evicted(key_bytes, state, rank) if position is None else self._logged(position)
+            if columns is None:
+                deleted = True
+                yield Winner(rank, self._no, key_bytes, None, log_state)
+                continue
+            won = {
+                name: value
+                for name, value in columns.items()
+                if state.columns.get(name) == rank or not (name in seen or self._accepts(name, value))
+            }
+            seen.update(columns)
+            if won or rank in in_state or (first and log_state == event_log.HELD):
+                yield Winner(rank, self._no, key_bytes, won, log_state)
+            first = False
+
+    def _accepts(self, name: str, value: Any) -> bool:
+        return self._table is not None and self._table.accepts(name, value)
+
+    def _logged(self, position: int) -> Columns:
+        event = event_log.read_row(self._tx, position)
+        assert event is not None
+        if event.columns is None or self._table is None:
+            return event.columns
+        return with_current_names(event.columns, self._table.aliases)
+
+    def _evicted(self, key_bytes: bytes, state: RowState, rank: Rank) -> Columns:
+        if rank == state.tombstone:
+            return None
+        key = self._table and key_values(self._table, key_bytes)
+        shown = self._rows.shown(key) if self._rows and key else None
+        return {
+            name: bytes(value) if isinstance(value, UnreadableText) else value
+            for name, (value, _) in (shown or {}).items()
+            if state.columns.get(name) == rank
+        }
