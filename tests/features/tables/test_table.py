@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -120,14 +120,14 @@ async def test_unsupported_field_and_row_types_are_rejected(node: LocalNode) -> 
     @dataclass
     class Day:
         id: str
-        day: date
+        day: complex
 
     @dataclass
     class Either:
         id: str
         what: str | int
 
-    for python, named in ((Day, "'day' of Day .* date"), (Either, "'what' of Either has unsupported")):
+    for python, named in ((Day, "'day' of Day .* complex"), (Either, "'what' of Either has unsupported")):
         with pytest.raises(UsageError, match=named):
             node.table("days", python)
     with pytest.raises(UsageError, match=r"a dataclass, a msgspec.Struct or dict, not int"):
