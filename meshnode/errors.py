@@ -41,10 +41,12 @@ class ClosedError(UsageError):
 
 
 class RowError(UsageError):
-    """A row being read or written does not fit its table or row type. `table` and `column` say where."""
+    """A row being read or written does not fit its table or row type. `table`, `column` and `key` say where."""
 
-    def __init__(self, table: str, column: str, reason: str) -> None:
-        super().__init__(f"column {column!r} of table {table!r}: {reason}" if column else f"table {table!r}: {reason}")
+    def __init__(self, table: str, column: str, reason: str, key: dict[str, object] | None = None) -> None:
+        where = f"column {column!r} of table {table!r}" if column else f"table {table!r}"
+        super().__init__(f"{where}: {reason}" + (f" (in row {str(key)[:200]})" if key else ""))
+        self.key = key or {}  # the stored key of a row that was read, if known
         self.table = table
         self.column = column  # empty if the error concerns the whole row
 

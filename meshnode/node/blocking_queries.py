@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar, overload
 
 from meshnode.features.tables.live_query import Params, live_rows, query_rows, rows_until
-from meshnode.features.tables.table import Table
+from meshnode.features.tables.table import MismatchHandler, Table
 from meshnode.node.blocking_table import BlockingTable
 from meshnode.node.callbacks import Subscription
 from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
@@ -24,28 +24,36 @@ class BlockingTables(Threaded[N], Generic[N]):
     def table(self, name: str, row: type[T]) -> BlockingTable[T]: ...
 
     def table(self, name: str, row: type[Any] = dict) -> BlockingTable[Any]:
-        """Return a handle to a table. `row` is a dataclass or msgspec.Struct; rows are dicts by default."""
+        """Return a handle to a table. `row` is a dataclass, msgspec.Struct or pydantic model; the default is dict."""
         return BlockingTable(self, Table(self._node, name, row))
 
     @overload
     def live(self, sql: str, params: Params = ...) -> BlockingIterator[list[dict[str, Any]]]: ...
 
     @overload
-    def live(self, sql: str, params: Params = ..., *, row: type[T]) -> BlockingIterator[list[T]]: ...
+    def live(
+        self, sql: str, params: Params = ..., *, row: type[T], misfit: MismatchHandler | None = ...
+    ) -> BlockingIterator[list[T]]: ...
 
-    def live(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> BlockingIterator[list[Any]]:
+    def live(
+        self, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
+    ) -> BlockingIterator[list[Any]]:
         """Iterate over the results of a SELECT: the current one, then a new one whenever it changes."""
-        return self.follow(lambda node: live_rows(node, sql, params, row))
+        return self.follow(lambda node: live_rows(node, sql, params, row, misfit))
 
     @overload
     def query(self, sql: str, params: Params = ...) -> list[dict[str, Any]]: ...
 
     @overload
-    def query(self, sql: str, params: Params = ..., *, row: type[T]) -> list[T]: ...
+    def query(
+        self, sql: str, params: Params = ..., *, row: type[T], misfit: MismatchHandler | None = ...
+    ) -> list[T]: ...
 
-    def query(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
+    def query(
+        self, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
+    ) -> list[Any]:
         """Run a SELECT and return its rows."""
-        return self.run(lambda node: query_rows(node, sql, params, row))
+        return self.run(lambda node: query_rows(node, sql, params, row, misfit))
 
     @overload
     def until(
@@ -101,6 +109,7 @@ class BlockingTables(Threaded[N], Generic[N]):
         params: Params = ...,
         *,
         row: type[T],
+        misfit: MismatchHandler | None = ...,
         failed: ErrorCallback | None = ...,
     ) -> Subscription[list[T]]: ...
 
@@ -111,7 +120,8 @@ class BlockingTables(Threaded[N], Generic[N]):
         params: Params = (),
         *,
         row: type[Any] = dict,
+        misfit: MismatchHandler | None = None,
         failed: ErrorCallback | None = None,
     ) -> Subscription[list[Any]]:
         """Call `callback` with the result of a SELECT, now and whenever it changes. Errors go to `failed`."""
-        return self.subscribe(lambda node: live_rows(node, sql, params, row), callback, failed)
+        return self.subscribe(lambda node: live_rows(node, sql, params, row, misfit), callback, failed)

@@ -31,7 +31,7 @@ class BlockingTable(Generic[T]):
         return self._table.name
 
     def create(self, *, key: str | Sequence[str], own_numbers: bool = False, table_class: str | None = None) -> Self:
-        """Create the SQL table from the row type if it is missing, register it for replication, and return self."""
+        """Create the SQL table or add its missing columns, register it for replication, and return self."""
         self._node.run(lambda _: self._table.create(key=key, own_numbers=own_numbers, table_class=table_class))
         return self
 
@@ -56,10 +56,19 @@ class BlockingTable(Generic[T]):
         return self._node.run(lambda _: self._table.get(key))
 
     def rows(
-        self, where: Where | Mapping[str, Any] | None = None, *, misfit: MismatchHandler | None = None
+        self,
+        where: Where | Mapping[str, Any] | None = None,
+        *,
+        order_by: str | Sequence[str] = (),
+        limit: int | None = None,
+        offset: int = 0,
+        misfit: MismatchHandler | None = None,
     ) -> BlockingIterator[T]:
-        """Iterate over the rows, or those that match `where`, in key order."""
-        return self._node.follow(lambda _: self._table.rows(where, misfit=misfit), at_once=_ROWS_AT_ONCE)
+        """Iterate over the rows, or those that match `where`, sorted by `order_by` and then by key."""
+        return self._node.follow(
+            lambda _: self._table.rows(where, order_by=order_by, limit=limit, offset=offset, misfit=misfit),
+            at_once=_ROWS_AT_ONCE,
+        )
 
     def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
         """Return the number of rows, or of those that match `where`."""

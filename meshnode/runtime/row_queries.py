@@ -148,6 +148,7 @@ def row_view(row: queries.Row) -> RowView:
         columns=without_internal(row.columns),
         cleared=[name for name in row.cleared if not is_internal(name)],
         unmaterialized=[name for name in row.unmaterialized if not is_internal(name)],
+        incomplete=row.incomplete,
     )
 
 

@@ -34,7 +34,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     recorded_ms: int
     change: int  # position from which a subscriber resumes
     kind: str = "write"  # in an adopted file also: value, unique, id, duplicate, orphan, incomplete or invalid
-    detail: str = ""  # for those, why the file does not show a row
+    detail: str = ""  # why an adopted file or a typed table does not show the row
 
     @property
     def value(self) -> Value:

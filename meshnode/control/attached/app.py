@@ -25,7 +25,7 @@ from meshnode.features.apps.projection import Projection
 from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.row_pages import matching_keys
-from meshnode.features.tables.row_writes import Write, named_key
+from meshnode.features.tables.row_writes import Intent, Write, check_patches, named_key
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import DatabaseFile
@@ -193,7 +193,9 @@ class Attached(TableAccess):
         self.refuse_in_transaction()
 
         def asked(tx: Tx) -> tuple[list[RowWrite], int]:
-            return [row for each in writes for row in self._asked(tx, each)], queries.last_change(tx)
+            rows = [row for each in writes for row in self._asked(tx, each)]
+            check_patches(tx, SCHEMA, writes)
+            return rows, queries.last_change(tx)
 
         rows, seq = await self.storage.read(asked)
         written = await (await self._node()).write_schema(self.schema, rows)
@@ -246,7 +248,8 @@ class Attached(TableAccess):
 
     def _asked(self, tx: Tx, write: Write) -> list[RowWrite]:
         name = self._own(table_text(write.schema, write.table))
-        if write.condition is not None:
+        if write.intent is Intent.DELETE_WHERE:
+            assert write.condition is not None
             found = matching_keys(tx, queries.Table(tx, SCHEMA, name), write.condition)
             return [RowWrite(table=name, intent="delete", key=key) for key in found]
         key = write.key

@@ -12,4 +12,4 @@ async def hidden_rows(web: Web, table: str) -> dict[str, str]:
     if not (await web.reads.status()).files:
         return {}
     conflicts = await web.operations.conflicts(table, everything=True, limit=CONFLICTS_PER_PAGE)
-    return {key_token(each.key): each.detail for each in conflicts if each.detail}
+    return {key_token(each.key): each.detail for each in conflicts if each.detail and each.kind != "write"}

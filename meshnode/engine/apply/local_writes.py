@@ -38,6 +38,7 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     table: str
     key: Mapping[str, KeyValue]
     columns: Mapping[str, Scalar] | None
+    missing_ok: bool = False  # for a delete: the row need not exist
 
 
 def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False) -> list[Event]:
@@ -140,7 +141,9 @@ def _with_tokens(
     """Turn plain table names and ids into those that replicate (profile §5.10)."""
     token = birth_token(context.env.wall_ms(), context.env.random_bytes(4))
     return [
-        LocalChange(entry.schema, entry.name, complete_key(tx, destination, change.key, token), change.columns)
+        msgspec.structs.replace(
+            change, schema=entry.schema, table=entry.name, key=complete_key(tx, destination, change.key, token)
+        )
         for change, (entry, destination) in zip(changes, tables, strict=True)
     ]
 
@@ -193,7 +196,7 @@ def _check_deleted(
     exists: dict[tuple[int, bytes], bool] = {}
     for change, destination, event in zip(changes, destinations, events, strict=True):
         row = (destination.no, event.key_bytes)
-        if change.columns is None:
+        if change.columns is None and not change.missing_ok:
             if row not in exists:
                 found = row_states.load(tx, destination.no, [event.key_bytes]).get(event.key_bytes)
                 exists[row] = found is not None and found[0].exists

@@ -20,7 +20,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.store.log import event_log
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
@@ -103,9 +103,9 @@ def _make_valid(
         return [table.change(base.values, repairs.valid_cells(table, base, stored.values))]
     if not prefer_first:
         return [table.change(base.values, None)]
-    events = store_rows.histories(workspace.tx, table.no, [row[1]])[row[1]]
+    events = whole_rows.histories(workspace.tx, table.no, [row[1]])[row[1]]
     for end in range(len(events), 0, -1):
-        if not table.checks.problem({**base.own, **(earlier := store_rows.undeleted(events[:end]))}):
+        if not table.checks.problem({**base.own, **(earlier := whole_rows.undeleted(events[:end]))}):
             return write_version(workspace, row, earlier)
     raise UsageError(f"the row has no valid version ({base.problem}): correct it with `meshnode put`")
 

@@ -16,6 +16,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import previous_values, queries, row_states
 from meshnode.store.tables.definition import quote
+from meshnode.store.tables.whole_rows import COPIED_INCOMPLETE, COPIED_WHOLE
 
 _PLACEHOLDER: Final = b"\0"  # stands in for a clock; only its presence matters here
 _AT_ONCE: Final = 256  # keys per read
@@ -190,14 +191,16 @@ class Sweep:
 
 def _state_of(row: RowView) -> RowState:
     """Build a state that distinguishes written, cleared and unmaterialized columns (SSP/1 §13.6)."""
-    written = dict.fromkeys((name for name in row.columns if name not in row.cleared), _PLACEHOLDER)
-    return RowState(_PLACEHOLDER if row.cleared else None, _PLACEHOLDER, written)
+    rank = COPIED_INCOMPLETE if row.incomplete else COPIED_WHOLE if row.cleared else _PLACEHOLDER
+    written = dict.fromkeys((name for name in row.columns if name not in row.cleared), rank)
+    return RowState(COPIED_WHOLE if row.cleared else None, rank, written)
 
 
 def _same(was: queries.Row | None, row: RowView | None) -> bool:
     if was is None or row is None:
         return was is None and row is None
-    return _with_types(was.columns) == _with_types(row.columns) and set(was.cleared) == set(row.cleared)
+    same_state = (set(was.cleared), was.incomplete) == (set(row.cleared), row.incomplete)
+    return same_state and _with_types(was.columns) == _with_types(row.columns)
 
 
 def _with_types(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:

@@ -132,7 +132,9 @@ def _next_page(tx: Tx, schema: _Schema, at: _Position) -> tuple[ProjectionPage |
     """Return the next page, or None if nothing changed, and the new position."""
     place, is_snapshot = at.place, at.place.rows is not None or not change_cursor.is_retained(tx, at.place.seq)
     found, then = change_cursor.read_next_page(tx, place, schema.has, CHANGE_PAGE)
-    rows = [None] * len(found) if is_snapshot else row_queries.rows_of(tx, found)
+    # A snapshot's changes carry their rows, but do not say which are incomplete.
+    needs_rows = not is_snapshot or any(each.cleared for each in found)
+    rows = row_queries.rows_of(tx, found) if needs_rows else [None] * len(found)
     version = tx.execute("PRAGMA schema_version").fetchone()[0]
     shapes = at.shapes if version == at.version else _shapes(tx, schema)
     reached = _Position(then, version, shapes)

@@ -29,11 +29,14 @@ from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import row_states
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side, lookup_values
+from meshnode.store.tables.whole_rows import WholeRows
 
 _PAGE: Final = 64  # read at a time for one subscriber
+_INCOMPLETE: Final = "the delete left only the edited columns, so typed tables hide the row"
 
 
 class ConflictQueries:
@@ -147,7 +150,17 @@ def _view(
         reason=found.reason,
         recorded_ms=found.recorded_ms,
         change=found.change,
+        detail=_INCOMPLETE if found.column is None and found.watched and _is_incomplete(tx, found) else "",
     )
+
+
+def _is_incomplete(tx: Tx, found: Conflict) -> bool:
+    state = row_states.get(tx, found.table_no, found.key_bytes)
+    if state is None or not state.exists or found.table_no in pending_rows.adopted_tables(tx):
+        return False  # an adopted file reports its incomplete rows itself
+    entry = TableNumbers().numbered(tx, found.table_no)
+    table = open_replicated_table(tx, entry)
+    return not isinstance(table, str) and WholeRows(tx, entry, table).is_incomplete(found.key_bytes, state)
 
 
 def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str, budget: _SizeBudget) -> ConflictView:

@@ -11,17 +11,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.adoption.sync.limits import payloads
+from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Event, Scalar
 from meshnode.model.site import short_text
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import row_states
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import queries, row_states, whole_rows
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.value_lookup import lookup_side, lookup_values
 
 
@@ -38,10 +42,10 @@ def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
 
     def work(tx: Tx) -> Resolved:
         conflict, preferred = preferred_side(context, tx, conflict_id, site)
-        change = _change(context, tx, conflict, preferred)
-        events = [] if change is None else write_changes(context, tx, [change])
+        changes = _changes(context, tx, conflict, preferred)
+        events = write_changes(context, tx, changes, changeset=True) if changes else []
         mark_resolved(tx, conflict, site)
-        return Resolved(conflict.id, events[0] if events else None)
+        return Resolved(conflict.id, events[-1] if events else None)
 
     return context.transact(work)
 
@@ -86,12 +90,11 @@ def _unfinished(tx: Tx, conflict_id: bytes) -> Conflict:
     return found
 
 
-def _change(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> LocalChange | None:
-    """Return the write that makes the preferred side current, or None if it already is."""
+def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> list[LocalChange]:
+    """Return the writes that make the preferred side current, with the rest of the row if a delete took it."""
     entry = context.tables.numbered(tx, conflict.table_no)
     key: Any = cbor.decode_untrusted(conflict.key_bytes)
-    found = row_states.load(tx, conflict.table_no, [conflict.key_bytes]).get(conflict.key_bytes)
-    state = RowState() if found is None else found[0]
+    state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
     wanted: Mapping[str, Scalar] | None
     if conflict.column is not None:
         assert not isinstance(preferred.value, dict)
@@ -99,8 +102,26 @@ def _change(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> Lo
     else:
         wanted = preferred.value if isinstance(preferred.value, dict) else None
     if wanted is None:
-        return LocalChange(entry.schema, entry.name, key, None) if state.exists else None
+        return [LocalChange(entry.schema, entry.name, key, None)] if state.exists else []
+    _, table = require_table(context, tx, entry.schema, entry.name)
+    if not (state.exists and whole_rows.is_whole(state, table.columns)):
+        row = {**_undeleted(tx, entry, table, key), **wanted}
+        incomplete = whole_rows.WholeRows(tx, entry, table).is_incomplete(conflict.key_bytes, state)
+        if incomplete or not state.exists or (conflict.column is None and state.cleared(row)):
+            parts = payloads(row, len(conflict.key_bytes))
+            first, *rest = (LocalChange(entry.schema, entry.name, key, part) for part in parts)
+            return [*insert_over(context, table, state, first), *rest]
     there = lookup_values(tx, context.sites, {name: rank for name, rank in state.columns.items() if name in wanted})
-    if state.exists and all(name in there and same_value(there[name], value) for name, value in wanted.items()):
-        return None
-    return LocalChange(entry.schema, entry.name, key, wanted)
+    if all(name in there and same_value(there[name], value) for name, value in wanted.items()):
+        return []
+    return [LocalChange(entry.schema, entry.name, key, wanted)]
+
+
+def _undeleted(tx: Tx, entry: TableEntry, table: ReplicatedTable, key: Mapping[str, Any]) -> dict[str, Scalar]:
+    """Return a row's cells as if it had not been deleted. Cells that it still has may have left the log."""
+    key_bytes = cbor.encode(dict(key))
+    cells = whole_rows.undeleted(whole_rows.histories(tx, table.no, [key_bytes])[key_bytes], table)
+    row = queries.Table(tx, entry.schema, entry.name).get(key)
+    if row is not None:
+        cells.update({name: value for name, value in row.columns.items() if name not in row.cleared})
+    return cells

@@ -14,11 +14,12 @@ T = TypeVar("T")
 class Change(Generic[T]):
     """A change to one row, as yielded by `Table.changes`."""
 
-    __slots__ = ("_now", "_row_type", "view")
+    __slots__ = ("_hidden", "_now", "_row_type", "view")
 
     def __init__(self, row_type: RowType[T], view: ChangeView, now: RowView | None) -> None:
         self._row_type = row_type
-        self._now = now
+        self._hidden = now is not None and row_type.hides(now)
+        self._now = None if self._hidden else now
         self.view = view
         """The untyped change, as `Node.changes` yields it."""
 
@@ -44,8 +45,8 @@ class Change(Generic[T]):
 
     @property
     def exists(self) -> bool:
-        """Whether the row is in the table after this change."""
-        return self.view.exists
+        """Whether the row is in the table after this change. False if a delete has left only part of it."""
+        return self.view.exists and not self._hidden
 
     @property
     def row(self) -> T | None:
@@ -96,7 +97,7 @@ class Change(Generic[T]):
     @property
     def resurrected(self) -> bool:
         """Whether the row had been deleted and exists again (SSP/1 §13.2)."""
-        return self.view.op == changes.RESURRECT
+        return self.view.op == changes.RESURRECT and not self._hidden
 
     @property
     def withheld(self) -> bool:

@@ -1,18 +1,22 @@
 """Conversion between Python field values and column values (SSP/1 §2, profile §4).
 
 SSP/1 §2 adds three logical types to CBOR's: timestamps (ISO-8601 text in UTC with a Z), decimals (text) and binary
-(byte strings). Applications store other types, such as dates, UUIDs and enums, as text.
+(byte strings). Dates, UUIDs and paths are stored as text, and enum members as their values.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from datetime import UTC, datetime
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime
 from decimal import Decimal, InvalidOperation
+from enum import Enum
+from pathlib import PurePath
 from typing import Any, Final
+from uuid import UUID
 
 from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW
 from meshnode.model.event import Scalar
@@ -31,18 +35,85 @@ class FieldCodec:
     keeps: frozenset[Affinity]  # the affinities that preserve its values
     write: Callable[[Any], Scalar]
     read: Callable[[Any], Any]
+    keyable: bool = True  # profile §4
 
 
 def to_column_value(value: Any) -> Scalar:
     """Convert a value according to its own type. Raises ValueError if it cannot be stored."""
     if value is None:
         return None
+    if isinstance(value, Enum):
+        return to_column_value(value.value)
+    if isinstance(value, PurePath):
+        return _write_path(value)
     for kind in FIELD_CODECS:
         if isinstance(value, kind):
             return FIELD_CODECS[kind].write(value)
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise ValueError(f"{format_value(value)} has unsupported type {type(value).__name__}; use {SUPPORTED_TYPES_TEXT}")
+    raise ValueError(
+        f"{format_value(value)} has unsupported type {type(value).__name__}; use {SUPPORTED_TYPES_TEXT} or None"
+    )
+
+
+def enum_codec(python: type[Enum]) -> FieldCodec | None:
+    """Return a codec that stores a member as its value, or None if no column can store the values."""
+    base = _common_codec([member.value for member in python.__members__.values()])
+    if base is None:
+        return None
+
+    def member(value: Any) -> Enum:
+        try:
+            return python(value)
+        except (TypeError, ValueError):
+            raise ValueError(f"{format_value(value)} is not a member of {python.__name__}") from None
+
+    return replace(
+        base,
+        name=python.__name__,
+        write=lambda value: base.write(member(value).value),
+        read=lambda value: member(base.read(value)),
+    )
+
+
+def literal_codec(choices: Sequence[Any]) -> FieldCodec | None:
+    """Return a codec that accepts only these values, or None if no column can store them."""
+    base = _common_codec([each.value if isinstance(each, Enum) else each for each in choices])
+    if base is None:
+        return None
+    stored = {to_column_value(each): each for each in choices}
+    name = f"Literal{list(choices)}"
+
+    def write(value: Any) -> Scalar:
+        converted = base.write(value.value if isinstance(value, Enum) else value)
+        read(converted)
+        return converted
+
+    def read(value: Any) -> Any:
+        if value not in stored:
+            raise _type_error(name, value)
+        return stored[value]
+
+    return replace(base, name=name, write=write, read=read)
+
+
+def path_codec(python: type[PurePath]) -> FieldCodec:
+    """Return a codec that stores a path with forward slashes, which every platform reads."""
+    return FieldCodec(python.__name__, "TEXT", _TEXT, _write_path, lambda value: python(_read_str(value)))
+
+
+def type_name(hint: Any) -> str:
+    """Return a type as an error message shows it."""
+    return hint.__name__ if isinstance(hint, type) else str(hint)
+
+
+def _common_codec(values: Sequence[Any]) -> FieldCodec | None:
+    kinds = set(map(type, values))
+    if len(kinds) == 1:
+        return FIELD_CODECS.get(kinds.pop())
+    if kinds and kinds <= {int, float, str, bytes}:
+        return replace(ANY_CODEC, keeps=frozenset({Affinity.BLOB}), keyable=float not in kinds)
+    return None
 
 
 def format_value(value: Any) -> str:
@@ -173,6 +244,29 @@ def _read_decimal(value: Any) -> Decimal:
         raise _type_error("Decimal", value) from None
 
 
+def _text_codec(python: type, parse: Callable[[str], Any]) -> FieldCodec:
+    """Return a codec that stores `str(value)`. It reads no other spelling, which filters and keys would not match."""
+
+    def write(value: Any) -> str:
+        if not isinstance(value, python) or isinstance(value, datetime):  # a datetime is also a date
+            raise _type_error(python.__name__, value)
+        return str(value)
+
+    def read(value: Any) -> Any:
+        with suppress(ValueError):
+            if str(parsed := parse(_read_str(value))) == value:
+                return parsed
+        raise _type_error(python.__name__, value)
+
+    return FieldCodec(python.__name__, "TEXT", _ANY, write, read)
+
+
+def _write_path(value: Any) -> str:
+    if not isinstance(value, PurePath):
+        raise _type_error("Path", value)
+    return _write_str(value.as_posix())
+
+
 def _identity(value: Any) -> Any:
     return value
 
@@ -189,13 +283,15 @@ _TEXT: Final = frozenset({Affinity.TEXT, Affinity.BLOB})  # these preserve "007"
 ANY_CODEC: Final = FieldCodec("Any", "BLOB", _ANY, to_column_value, _identity)
 """For untyped fields: writes any supported value and reads it as SQLite returns it."""
 
-FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool must precede its base class int
-    bool: FieldCodec("bool", "INTEGER", _INTEGER, _write_bool, _read_bool),
+FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool and datetime must precede their base classes
+    bool: FieldCodec("bool", "INTEGER", _INTEGER, _write_bool, _read_bool, keyable=False),
     int: FieldCodec("int", "INTEGER", _INTEGER, _write_int, _read_int),
-    float: FieldCodec("float", "REAL", _NUMBER, _write_float, _read_float),
+    float: FieldCodec("float", "REAL", _NUMBER, _write_float, _read_float, keyable=False),
     str: FieldCodec("str", "TEXT", _TEXT, _write_str, _read_str),
     bytes: FieldCodec("bytes", "BLOB", _ANY, _write_bytes, _read_bytes),
     datetime: FieldCodec("datetime", "TEXT", _ANY, _write_datetime, _read_datetime),
     Decimal: FieldCodec("Decimal", "TEXT", _TEXT, _write_decimal, _read_decimal),
+    date: _text_codec(date, date.fromisoformat),
+    UUID: _text_codec(UUID, UUID),
 }
-SUPPORTED_TYPES_TEXT: Final = ", ".join(kind.name for kind in FIELD_CODECS.values()) + " or None"
+SUPPORTED_TYPES_TEXT: Final = ", ".join(kind.name for kind in FIELD_CODECS.values()) + ", Path, Enum"

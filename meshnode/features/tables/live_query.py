@@ -13,15 +13,17 @@ from contextlib import aclosing, closing
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from meshnode.api.views.common import RowView
-from meshnode.errors import BehindError, ClosedError, UsageError
+from meshnode.errors import BehindError, ClosedError, NotFoundError, UsageError
+from meshnode.features.tables import typed_sql
 from meshnode.features.tables.field_types import to_column_value
-from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.row_types import MismatchHandler, RowType
 from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import queries
+from meshnode.store.tables.definition import quote
 from meshnode.store.tables.queries import presentable
 from meshnode.util.notifier import ChangeNotifier
 
@@ -55,14 +57,16 @@ class _Version(NamedTuple):
     change: int
 
 
-async def query_rows(host: Host, sql: str, params: Params, row: type[Any]) -> list[Any]:
+async def query_rows(
+    host: Host, sql: str, params: Params, row: type[Any], misfit: MismatchHandler | None = None
+) -> list[Any]:
     """Run a SELECT once. Cancelling the call interrupts the query."""
     host.refuse_ended()
     files = await host._query_files()
     begun: list[LiveQuery] = []
 
     def run() -> list[Any]:
-        with closing(LiveQuery(files, sql, params, row)) as query:
+        with closing(LiveQuery(files, sql, params, row, misfit)) as query:
             begun.append(query)
             return query.look() or []
 
@@ -74,7 +78,9 @@ async def query_rows(host: Host, sql: str, params: Params, row: type[Any]) -> li
         raise
 
 
-async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> AsyncGenerator[list[Any]]:
+async def live_rows(
+    host: Host, sql: str, params: Params, row: type[Any], misfit: MismatchHandler | None = None
+) -> AsyncGenerator[list[Any]]:
     """Yield the current result, then each different one, until the node closes."""
     if host._ended():
         return
@@ -82,7 +88,7 @@ async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> Asy
     thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-live")
     query: LiveQuery | None = None
     try:
-        query = await loop.run_in_executor(thread, LiveQuery, await host._query_files(), sql, params, row)
+        query = await loop.run_in_executor(thread, LiveQuery, await host._query_files(), sql, params, row, misfit)
         while not host._ended():
             notified, began = changed.listen(), loop.time()
             result = await loop.run_in_executor(thread, query.look)
@@ -122,11 +128,20 @@ class LiveQuery:
     It runs in the first of `files` that has its tables: an adopted file, or else the store.
     """
 
-    def __init__(self, files: Sequence[DatabaseFile], sql: str, params: Params, row: type[Any]) -> None:
+    def __init__(
+        self,
+        files: Sequence[DatabaseFile],
+        sql: str,
+        params: Params,
+        row: type[Any],
+        misfit: MismatchHandler | None = None,
+    ) -> None:
         self.reads_others = False  # whether it reads an unreplicated table
         self._sql = sql
         self._params = _convert_params(sql, params)
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
+        self._misfit = misfit
+        self._key_names: Sequence[str] = ()  # of the table that the row type describes
         self._file, *self._other_files = files
         self._reader = self._file.reader()
         self._reads: set[str] = set()
@@ -152,13 +167,16 @@ class LiveQuery:
             if self._version is not None and not self._may_differ(tx, self._version, version):
                 self._version = version
                 return None
+            shadowed = self._shadow_tables(tx)
             names, rows = self._run(tx)
+            if shadowed and not typed_sql.mentions(self._sql, typed_sql.STATES_TABLE):
+                self._reads.discard(typed_sql.STATES_TABLE)
             self.reads_others = not self._reads <= _mesh_tables(tx).keys()
             self._version = version
         if self._last is not None and _rows_equal(self._last, rows):
             return None
         self._last = rows
-        return [self._as_row(names, values) for values in rows]
+        return list(self._row_type.rows((self._view(names, values) for values in rows), self._misfit))
 
     def interrupt(self) -> None:
         """Abort the running query."""
@@ -205,8 +223,28 @@ class LiveQuery:
             raise UsageError(f"{short_sql(self._sql)} has several columns named {min(twice)!r}; rename them with AS")
         return names, rows
 
-    def _as_row(self, names: Sequence[str], values: Sequence[Any]) -> Any:
-        return self._row_type.row(RowView(key={}, columns=dict(zip(names, values, strict=True))))
+    def _view(self, names: Sequence[str], values: Sequence[Any]) -> RowView:
+        columns = dict(zip(names, values, strict=True))
+        return RowView(key={name: columns[name] for name in self._key_names if name in columns}, columns=columns)
+
+    def _shadow_tables(self, tx: Tx) -> bool:
+        """Make a typed query see its tables as a typed table does. Return whether any table had to be replaced."""
+        shadowed = False
+        if not (self._row_type.fields and migrations.is_present(tx)):
+            return shadowed
+        for entry in TableNumbers().registered(tx):
+            if not typed_sql.mentions(self._sql, entry.text):
+                continue
+            try:
+                table = queries.Table(tx, entry.schema, entry.name)
+            except NotFoundError:  # it is unusable for replication, but SQL may still read it
+                continue
+            if self._row_type.describes(table.destination):
+                self._key_names = [column.name for column in table.destination.key]
+            if view := typed_sql.view_for_query(tx, table, self._row_type, self._sql):
+                self._reader.shadow(tx, quote(entry.text), view)
+                shadowed = True
+        return shadowed
 
 
 def _convert_params(sql: str, params: Params) -> Any:

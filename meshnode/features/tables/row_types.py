@@ -1,46 +1,30 @@
-"""Mapping rows to dataclasses, msgspec.Structs and dicts (SSP/1 §2, profile §5).
+"""Mapping rows to dataclasses, msgspec.Structs, pydantic models and dicts (SSP/1 §2, profile §5).
 
-Each field maps to the column of the same name. A column that is unwritten, or null where the field does not allow None,
-reads as the field's default. If the field has no default and is not optional, the row does not fit the type.
+Each field maps to the column of the same name. A column that is unwritten, cleared, or null where the field does not
+allow None, reads as the field's default. Without a default, the row fits the type only if the field is optional.
 """
 
 from __future__ import annotations
 
-import dataclasses
-import types
-import typing
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar, cast
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 
 from meshnode.api.views.common import RowView
 from meshnode.errors import RowError, UsageError
-from meshnode.features.tables.field_types import (
-    ANY_CODEC,
-    FIELD_CODECS,
-    SUPPORTED_TYPES_TEXT,
-    FieldCodec,
-    to_column_value,
-)
+from meshnode.features.tables import pydantic_models
+from meshnode.features.tables.field_types import to_column_value
+from meshnode.features.tables.row_fields import Field, fields_of, is_row_class
 from meshnode.model.event import Scalar
 from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.queries import Row
 
 T = TypeVar("T")
+V = TypeVar("V")
 
-_NO_DEFAULT: Final = object()
-
-
-@dataclass(frozen=True, slots=True)
-class Field:
-    """A field of a row type and its column."""
-
-    name: str  # the attribute name
-    column: str
-    kind: FieldCodec
-    optional: bool  # accepts None
-    default: Callable[[], Any] | None
+MismatchHandler: TypeAlias = Callable[[RowError], object]
+"""Called with the error for each row that is skipped because it does not fit the row type."""
 
 
 class RowType(Generic[T]):
@@ -51,21 +35,26 @@ class RowType(Generic[T]):
         self.python = python
         self.fields = fields
         self._by_column = {field.column: field for field in fields}
+        self._is_model = pydantic_models.is_model(python)
 
     @classmethod
     def of(cls, table: str, python: type[T]) -> RowType[T]:
         """Inspect a Python type. Raises UsageError if it or one of its fields is unsupported."""
-        if not isinstance(python, type):
-            raise UsageError(
-                f"the row type of table {table!r} must be a dataclass, a msgspec.Struct or dict, not {python!r}"
-            )
-        if issubclass(python, dict):
+        if isinstance(python, type) and issubclass(python, dict):
             return cls(table, python, ())
-        if not (issubclass(python, msgspec.Struct) or dataclasses.is_dataclass(python)):
+        if not (isinstance(python, type) and is_row_class(python)):
             raise UsageError(
-                f"the row type of table {table!r} must be a dataclass, a msgspec.Struct or dict, not {python.__name__}"
+                f"the row type of table {table!r} must be a pydantic model, a dataclass, a msgspec.Struct or dict, "
+                f"not {getattr(python, '__name__', repr(python))}"
             )
-        return cls(table, python, tuple(_fields(python)))
+        return cls(table, python, tuple(fields_of(python)))
+
+    def field(self, column: str) -> Field | None:
+        """Return a column's field, or None for dict rows. Raises RowError if the type has no such field."""
+        field = self._by_column.get(column)
+        if field is None and self.fields:
+            raise RowError(self.table, column, f"{self.python.__name__} has no such field")
+        return field
 
     # --- writing
 
@@ -82,14 +71,33 @@ class RowType(Generic[T]):
         """Convert some of a row's fields to column values."""
         return {name: self.value(name, value) for name, value in values.items()}
 
+    def patch(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
+        """Convert like `columns`, and check the fields' constraints, because no row object has checked them."""
+        converted = self.columns(values)
+        for column, value in values.items():
+            field = self.field(column)
+            if field is not None and field.check is not None:
+                self._convert(column, field.check, value)
+        return converted
+
+    def rewritten(self, column: str, row: Row) -> Scalar:
+        """Return the value that reading this row and writing it back unchanged would give a column.
+
+        It differs from the stored value if the field has filled in a default, or dropped what a newer version wrote.
+        Raises RowError if the column cannot be read or written.
+        """
+        field = self._by_column[column]
+        if column not in row.columns and column not in row.unmaterialized:
+            raise RowError(self.table, column, "the table has no such column")
+        value = self._read(field, row.columns, row)
+        return None if value is None else self._convert(column, field.kind.write, value)
+
     def value(self, column: str, value: Any) -> Scalar:
         """Convert one field to its column value."""
         if not isinstance(column, str):
             raise RowError(self.table, "", f"a column name must be a string, got {column!r}")
-        field = self._by_column.get(column)
+        field = self.field(column)
         if field is None:
-            if self.fields:
-                raise RowError(self.table, column, f"{self.python.__name__} has no such field")
             return self._convert(column, to_column_value, value)
         if value is None:
             if not field.optional:
@@ -99,16 +107,35 @@ class RowType(Generic[T]):
 
     # --- reading
 
+    def hides(self, row: Row | RowView) -> bool:
+        """Return whether a delete has taken part of this row, so that it reads as absent. Dicts are never hidden."""
+        if not (row.cleared and self.fields):
+            return False
+        return row.incomplete or any(field.required and field.column in row.cleared for field in self.fields)
+
     def row(self, view: RowView) -> T:
         """Build a typed row. Raises RowError if the stored values do not fit."""
         values = view.flat()
         if not self.fields:
             return cast(T, values if self.python is dict else cast(Any, self.python)(values))
-        given = {field.name: self._read(field, values) for field in self.fields}
+        given = {field.name: self._read(field, values, view) for field in self.fields}
         try:
-            return self.python(**given)
-        except (TypeError, ValueError) as error:  # raised by __post_init__
-            raise RowError(self.table, "", f"row {view.key} is not a valid {self.python.__name__}: {error}") from error
+            return cast(T, pydantic_models.build(self.python, given)) if self._is_model else self.python(**given)
+        except (TypeError, ValueError) as error:  # raised by __post_init__ or a validator
+            column, why = pydantic_models.first_problem(error)
+            raise RowError(self.table, column, f"not a valid {self.python.__name__}: {why}", view.key) from error
+
+    def rows(self, views: Iterable[RowView], misfit: MismatchHandler | None) -> Iterator[T]:
+        """Build typed rows. One that does not fit raises RowError, or is passed to `misfit` and skipped."""
+        for view in views:
+            try:
+                row = self.row(view)
+            except RowError as error:
+                if misfit is None:
+                    raise
+                misfit(error)
+            else:
+                yield row
 
     def read(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Convert column values to field values, leaving those that do not fit unchanged."""
@@ -123,27 +150,32 @@ class RowType(Generic[T]):
         except ValueError:
             return value
 
-    def _read(self, field: Field, values: Mapping[str, Any]) -> Any:
+    def _read(self, field: Field, values: Mapping[str, Any], row: Row | RowView) -> Any:
         value = values.get(field.column)
         if value is not None:
             try:
                 return field.kind.read(value)
             except ValueError as error:
-                raise RowError(self.table, field.column, str(error)) from error
-        if field.optional and (field.column in values or field.default is None):
+                raise RowError(self.table, field.column, str(error), row.key) from error
+        written = field.column in values and field.column not in row.cleared
+        if field.optional and (written or field.default is None):
             return None
         if field.default is not None:
             return field.default()
-        what = "null" if field.column in values else "unset"
-        raise RowError(self.table, field.column, f"the value is {what}; give the field a default or make it optional")
+        why = f"the value is {'null' if written else 'unset'}; give the field a default or make it optional"
+        raise RowError(self.table, field.column, why, row.key)
 
-    def _convert(self, column: str, convert: Callable[[Any], Scalar], value: Any) -> Scalar:
+    def _convert(self, column: str, convert: Callable[[Any], V], value: Any) -> V:
         try:
             return convert(value)
         except ValueError as error:
             raise RowError(self.table, column, str(error)) from error
 
     # --- schema check
+
+    def describes(self, table: ReplicatedTable) -> bool:
+        """Return whether every field is a column of this table."""
+        return self._by_column.keys() <= table.columns.keys() | table.key_names
 
     def check(self, destination: ReplicatedTable) -> None:
         """Raise RowError if a column or key field is missing, or a column's affinity would alter its values."""
@@ -152,7 +184,8 @@ class RowType(Generic[T]):
             column = columns.get(field.column)
             if column is None:
                 add = f"ALTER TABLE {destination.quoted} ADD COLUMN {quote(field.column)} {field.kind.sql}"
-                raise RowError(self.table, field.column, f"{self.python.__name__} needs this column; add it with {add}")
+                why = f"{self.python.__name__} needs this column; call create(), or add it with {add}"
+                raise RowError(self.table, field.column, why)
             if column.affinity not in field.kind.keeps:
                 raise RowError(
                     self.table,
@@ -164,40 +197,3 @@ class RowType(Generic[T]):
         if missing:
             what = f"the column is part of the key, but {self.python.__name__} has no such field"
             raise RowError(self.table, missing[0], what)
-
-
-def _fields(python: Any) -> Iterator[Field]:
-    try:
-        hints = typing.get_type_hints(python)
-    except NameError as error:
-        raise UsageError(f"cannot resolve the field types of {python.__name__}: {error}") from error
-    if issubclass(python, msgspec.Struct):
-        for each in msgspec.structs.fields(python):
-            default = _default(each.default, each.default_factory, msgspec.NODEFAULT)
-            yield _field(python, each.name, each.encode_name, hints[each.name], default)
-        return
-    for entry in dataclasses.fields(python):
-        if entry.init:
-            default = _default(entry.default, entry.default_factory, dataclasses.MISSING)
-            yield _field(python, entry.name, entry.name, hints[entry.name], default)
-
-
-def _default(value: Any, factory: Any, none: Any) -> Callable[[], Any] | None:
-    if factory is not none:
-        return cast("Callable[[], Any]", factory)
-    return None if value is none else lambda: value
-
-
-def _field(python: type, name: str, column: str, hint: Any, default: Callable[[], Any] | None) -> Field:
-    if typing.get_origin(hint) in (typing.Union, types.UnionType):
-        parts = [each for each in typing.get_args(hint) if each not in (type(None), msgspec.UnsetType)]
-        optional = type(None) in typing.get_args(hint)
-    else:
-        parts, optional = [hint], hint is Any
-    kind = ANY_CODEC if parts == [Any] else FIELD_CODECS.get(parts[0]) if len(parts) == 1 else None
-    if kind is None:
-        shown = getattr(hint, "__name__", None) or str(hint)
-        raise UsageError(
-            f"field {name!r} of {python.__name__} has unsupported type {shown}; use {SUPPORTED_TYPES_TEXT}"
-        )
-    return Field(name, column, kind, optional, default)

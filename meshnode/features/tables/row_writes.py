@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
+
+from msgspec.structs import replace
 
 from meshnode.api.views.common import Receipt
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.core.context import Context
-from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.tables.where import EVERY_ROW, Condition, matching_keys
+from meshnode.errors import NotFoundError, RowError, UsageError
+from meshnode.features.tables.reinserts import insert_over
+from meshnode.features.tables.row_pages import matching_keys
+from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.where import Condition
+from meshnode.merge.rows import RowState
 from meshnode.model.event import Event, Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.sqlite.database import Tx
@@ -22,8 +28,6 @@ from meshnode.store.tables.token_keys import complete_key
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
 """The value of the key column, or a mapping of all key columns."""
-
-_ABSENT: Final = object()
 
 
 class Intent(Enum):
@@ -45,7 +49,8 @@ class Write:
     intent: Intent
     columns: Mapping[str, Scalar]
     key: Key = None
-    condition: Condition = EVERY_ROW
+    condition: Condition | None = None  # for DELETE_WHERE
+    row_type: RowType[Any] | None = None  # unless the write is untyped
 
 
 def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
@@ -83,6 +88,28 @@ def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event])
     )
 
 
+def check_patches(tx: Tx, schema: str, writes: Sequence[Write]) -> None:
+    """Raise NotFoundError for a patch of a row that its type hides. The node cannot, if it is sent untyped writes."""
+    inserted = {write.table for write in writes if write.intent in (Intent.UPSERT, Intent.PUT)}
+    for write in writes:
+        if write.intent is Intent.PATCH and write.row_type and write.row_type.fields and write.table not in inserted:
+            table = queries.Table(tx, schema, write.table)
+            key = named_key(table.destination, write.key)
+            if (row := table.get(key)) is not None and write.row_type.hides(row):
+                raise _no_row_to_patch(write.table, key)
+
+
+def _no_row_to_patch(table: str, key: Mapping[str, Any]) -> NotFoundError:
+    return NotFoundError(f"table {table!r} has no row {str(key)[:100]} to patch; use upsert() to create it")
+
+
+class _Planned(NamedTuple):
+    """A row as the next write finds it."""
+
+    row: queries.Row | None  # None if it does not exist, or the row type hides it
+    dead: RowState | None = None  # the state of a deleted or incomplete row, which an insert replaces
+
+
 class _Plan:
     """Plans each write against the row as the earlier writes left it."""
 
@@ -90,44 +117,39 @@ class _Plan:
         self._context = context
         self._tx = tx
         self._tables: dict[tuple[str, str], tuple[ReplicatedTable, queries.Table]] = {}
-        self._rows: dict[tuple[int, bytes], dict[str, Any] | None] = {}  # None if the row does not exist
+        self._rows: dict[tuple[int, bytes], _Planned] = {}
 
     def changes(self, write: Write) -> list[LocalChange]:
-        if write.intent is Intent.DELETE_WHERE:
-            return self._deletions(write)
-        change = self._change(write)
-        return [] if change is None else [change]
-
-    def _deletions(self, write: Write) -> list[LocalChange]:
-        """Plan deletes for the matching rows, skipping unreplicated rows inserted by plain SQL."""
         destination, table = self._table(write.schema, write.table)
-        keys = [key for key in matching_keys(self._tx, destination, write.condition) if destination.resolves(key)]
-        live = [key for key in keys if table.get(key) is not None]
-        return [LocalChange(write.schema, write.table, key, None) for key in live]
-
-    def _change(self, write: Write) -> LocalChange | None:
-        destination, table = self._table(write.schema, write.table)
+        if write.condition is not None:
+            keys = matching_keys(self._tx, table, write.condition)
+            return [LocalChange(write.schema, write.table, key, None) for key in keys]
         key, columns = _split(destination, write)
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
         if not destination.resolves(complete_key(self._tx, destination, key)):
-            return change  # the engine reports the invalid key
+            return [change]  # the engine reports the invalid key
         at = (destination.no, cbor.encode(key))
-        if at not in self._rows:
-            found = table.get(key)
-            self._rows[at] = None if found is None else found.columns
-        before = self._rows[at]
+        before = self._rows[at] if at in self._rows else _stored(table, key, write.row_type)
         if write.intent is Intent.DELETE:
-            self._rows[at] = None
-            return change
-        if write.intent is Intent.PATCH and before is None:
-            raise NotFoundError(
-                f"table {destination.text!r} has no row {str(key)[:100]} to patch; use upsert() to create it"
+            self._rows[at] = _Planned(None)
+            return [change]
+        if before.row is None and write.intent is Intent.PATCH:
+            raise _no_row_to_patch(destination.text, key)
+        if before.row is None or (before.dead is not None and write.intent is Intent.UPSERT):
+            columns = {**_written(before.row), **columns}
+            self._rows[at], change = (
+                _Planned(queries.Row(key, columns, at[1], [], [])),
+                replace(change, columns=columns),
             )
-        self._rows[at] = {**(before or {}), **columns}
-        if write.intent is not Intent.UPSERT or before is None:
-            return change
-        changed = {name: value for name, value in columns.items() if not _same(before.get(name, _ABSENT), value)}
-        return LocalChange(write.schema, write.table, key, changed) if changed else None
+            return [change] if before.dead is None else insert_over(self._context, destination, before.dead, change)
+        if write.intent is Intent.UPSERT:
+            columns = {name: value for name, value in columns.items() if _differs(before.row, name, value, write)}
+            if not columns:
+                return []
+        cleared = [name for name in before.row.cleared if name not in columns]
+        row = before.row._replace(columns={**before.row.columns, **columns}, cleared=cleared)
+        self._rows[at] = before._replace(row=row)
+        return [replace(change, columns=columns)]
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:
@@ -144,6 +166,34 @@ def _split(destination: ReplicatedTable, write: Write) -> tuple[dict[str, Any], 
         {name: value for name, value in write.columns.items() if name in names},
         {name: value for name, value in write.columns.items() if name not in names},
     )
+
+
+def _stored(table: queries.Table, key: Mapping[str, Any], row_type: RowType[Any] | None) -> _Planned:
+    found = table.find(key)
+    if found is None:
+        return _Planned(None)
+    if found.row is None:
+        # A deleted row with a birth token is replaced under a new token.
+        return _Planned(None, None if found.state.exists or table.destination.has_token else found.state)
+    if row_type is not None and row_type.hides(found.row):
+        return _Planned(None, found.state)
+    return _Planned(found.row, found.state if found.row.incomplete else None)
+
+
+def _written(row: queries.Row | None) -> dict[str, Any]:
+    return {} if row is None else {name: value for name, value in row.columns.items() if name not in row.cleared}
+
+
+def _differs(row: queries.Row, name: str, wanted: Scalar, write: Write) -> bool:
+    """Return whether an upsert changes a column. A field that was read and left unchanged does not."""
+    if name in row.columns and name not in row.cleared and _same(row.columns[name], wanted):
+        return False
+    if write.row_type is None or not write.row_type.fields:
+        return True
+    try:
+        return not _same(write.row_type.rewritten(name, row), wanted)
+    except RowError:
+        return True
 
 
 def _same(stored: Any, wanted: Scalar) -> bool:

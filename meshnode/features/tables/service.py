@@ -25,6 +25,7 @@ from meshnode.engine.schema import alter, removal
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.queries import TableQueries
+from meshnode.features.tables.reinserts import marking_inserts
 from meshnode.features.tables.row_writes import Write, receipt_of, write_rows
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.tables.undelivered import undelivered_warnings
@@ -168,8 +169,13 @@ class TableService:
         return await self._write_changes(table, changes)
 
     async def _write_changes(self, table: str, changes: Sequence[LocalChange]) -> Receipt:
+        def marked(context: Context, tx: Tx) -> list[LocalChange]:
+            return list(marking_inserts(context, tx, changes))
+
         def write(engine: Engine) -> Receipt:
             context = engine.context
-            return context.transact(lambda tx: receipt_of(context, [table], write_changes(context, tx, changes)))
+            return context.transact(
+                lambda tx: receipt_of(context, [table], write_changes(context, tx, marked(context, tx)))
+            )
 
         return await self._runtime.write(write, joinable=True)

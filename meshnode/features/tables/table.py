@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, Generic, Protocol, Self, TypeAlias, TypeVar
 
 from meshnode.api.views.common import ChangeView, Receipt, RowView, TableView, parse_table, table_text
-from meshnode.errors import RowError, UsageError
+from meshnode.errors import RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.field_types import format_value, to_column_value
+from meshnode.features.tables.row_pages import RowPages, row_count
+from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.row_writes import Intent, Write, named_key
 from meshnode.features.tables.row_writes import Key as StoredKey
-from meshnode.features.tables.where import Where, condition_of, row_count, row_page
-from meshnode.model.event import Scalar
+from meshnode.features.tables.upgrade import missing_columns
+from meshnode.features.tables.where import Where, condition_of
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
@@ -25,12 +28,7 @@ T = TypeVar("T")
 Key: TypeAlias = Any
 """A row's primary key: the value of the key column, or a mapping of column names to values for a composite key."""
 
-MismatchHandler: TypeAlias = Callable[[RowError], object]
-"""Called with the error for each row that is skipped because it does not fit the row type."""
-
 _ROWS_ON_THE_LOOP: Final = 64  # larger batches are converted on a thread, to keep the event loop responsive
-
-_INVALID_KEY_TYPES: Final = ("bool", "float")  # profile §4
 
 
 class Host(Protocol):
@@ -51,16 +49,24 @@ class Host(Protocol):
         table_class: str | None = None,
     ) -> TableView: ...
 
+    async def alter_table(self, table: str, *, add_columns: Mapping[str, str]) -> TableView: ...
+
+    async def tables(self) -> list[TableView]: ...
+
     def change_pages(
         self, *, since: int | None, table: str | None, with_rows: bool
     ) -> AsyncIterator[list[tuple[ChangeView, RowView | None]]]: ...
 
 
 class Table(Generic[T]):
-    """A replicated table whose rows are a dataclass, a msgspec.Struct or dicts.
+    """A replicated table whose rows are a dataclass, a msgspec.Struct, a pydantic model or dicts.
 
     Get one with `node.table("notes", Note)`. That does not touch the database; call `create` to set the table up.
-    Fields may be bool, int, float, str, bytes, datetime or Decimal, each optionally None.
+    Fields may be bool, int, float, str, bytes, datetime, date, Decimal, UUID, Path, an Enum, a Literal, a collection or
+    a nested object, each optionally None.
+
+    If one device deletes a row while another edits it, the row is absent until the conflict is resolved for the editor.
+    Dict rows show what is left of it.
 
     Methods raise NotFoundError if the table is not registered. They raise RowError, naming the table and column, for a
     value that cannot be stored: a naive datetime, NaN, an infinity, an integer beyond 64 bits or an unpaired surrogate.
@@ -84,8 +90,9 @@ class Table(Generic[T]):
         `key` names the primary key field or fields. `own_numbers=True` allows an integer key; the application must then
         ensure that two devices never choose the same number. `table_class` is `shared`, `raw` or `private`.
 
-        An existing table keeps its rows. Raises RegistrationError if it cannot be replicated or conflicts with this
-        definition, and RowError if the row type does not fit it.
+        An existing table keeps its rows and columns, and gains a column for each new field, which must have a default
+        or be optional. Raises RegistrationError if the table cannot be replicated, or if a field or the key has changed
+        incompatibly; the error names the field.
         """
         if not self.row_type.fields:
             raise UsageError(f"create() on table {self.name!r} needs a row type; pass one, or use `node.add_table`")
@@ -95,10 +102,20 @@ class Table(Generic[T]):
         for name in names:
             if name not in fields:
                 raise RowError(self.name, name, f"{self.row_type.python.__name__} has no such field to use as a key")
-            if fields[name].name in _INVALID_KEY_TYPES:
-                raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int or bytes")
+            if not fields[name].keyable:
+                raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int, bytes or UUID")
         keys = {name: declared.pop(name) for name in names}
-        await self._host.add_table(self.name, keys, declared, own_numbers=own_numbers, table_class=table_class)
+        add = partial(self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class)
+        try:
+            await add(keys, declared)
+        except RegistrationError:
+            found = next((view for view in await self._host.tables() if view.table == self.name), None)
+            if found is None or found.unusable:
+                raise
+            missing = missing_columns(self.row_type, names, found)
+            await add({column.name: column.type for column in found.key}, {})
+            if missing:
+                await self._host.alter_table(self.name, add_columns=missing)
         return self
 
     async def upsert(self, *rows: T) -> Receipt:
@@ -136,46 +153,41 @@ class Table(Generic[T]):
             table = queries.Table(tx, self.schema, self.plain_name)
             self.row_type.check(table.destination)
             row = table.get(named_key(table.destination, stored_key))
-            return None if row is None else row_queries.row_view(row)
+            return None if row is None or self.row_type.hides(row) else row_queries.row_view(row)
 
         stored_key = self._key(key)
         found = await self._host.storage.read(read)
         return None if found is None else self.row_type.row(found)
 
     async def rows(
-        self, where: Where | Mapping[str, Any] | None = None, *, misfit: MismatchHandler | None = None
+        self,
+        where: Where | Mapping[str, Any] | None = None,
+        *,
+        order_by: str | Sequence[str] = (),
+        limit: int | None = None,
+        offset: int = 0,
+        misfit: MismatchHandler | None = None,
     ) -> AsyncIterator[T]:
-        """Iterate over the rows in key order.
+        """Iterate over the rows, or over at most `limit` of them after skipping `offset`.
 
-        `where` is a mapping of columns to the values they must equal, or a `Where` condition. Rows are read in pages,
-        and later pages reflect writes made during the iteration.
+        `where` is a mapping of columns to the values they must equal, or a `Where` condition. `order_by` names one or
+        more columns, each with a leading `-` for descending order; the key breaks ties. A sorted result is read at
+        once. Without `order_by`, rows are read in pages in key order, and later pages reflect writes made meanwhile.
 
         Another device may have written a row that does not fit the row type. Such a row raises RowError, unless
-        `misfit` is given: it is then called with the error and the row is skipped.
+        `misfit` is given: it is then called with the error and the row is skipped, though it counts towards `limit`.
         """
-        condition = condition_of(where, self.row_type)
-        name, storage = (self.schema, self.plain_name), self._host.storage
-        read = storage.read_isolated if condition.sql else storage.read  # the caller's SQL may be slow
-        after: tuple[Scalar, ...] | None = None
-        while True:
-            page = await read(lambda tx, at=after: row_page(tx, self.row_type, name, condition, at))  # type: ignore[misc]
-            for view in page.rows:
-                try:
-                    row = self.row_type.row(view)
-                except RowError as error:
-                    if misfit is None:
-                        raise
-                    misfit(error)
-                    continue
+        condition, storage = condition_of(where, self.row_type), self._host.storage
+        pages = RowPages((self.schema, self.plain_name), condition, order_by, limit, offset)
+        read = storage.read_isolated if pages.may_be_slow else storage.read
+        while not pages.done:
+            for row in self.row_type.rows(await read(pages.read), misfit):
                 yield row
-            after = page.after
-            if after is None:
-                return
 
     async def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
-        """Return the number of rows in the SQL table, or of those that match `where` (see `rows`)."""
+        """Return the number of rows, or of those that match `where` (see `rows`)."""
         condition, name = condition_of(where, self.row_type), (self.schema, self.plain_name)
-        return await self._host.storage.read_isolated(lambda tx: row_count(tx, self.row_type, name, condition))
+        return await self._host.storage.read_isolated(lambda tx: row_count(tx, name, condition))
 
     async def changes(self, *, since: int | None = None) -> AsyncIterator[Change[T]]:
         """Yield local and remote changes to the table, without gaps, until the node closes.
@@ -193,13 +205,14 @@ class Table(Generic[T]):
 
     def upserting(self, row: T) -> Write:
         """Build the write for `upsert` without applying it."""
-        return Write(self.schema, self.plain_name, Intent.UPSERT, self.row_type.values(row))
+        return Write(self.schema, self.plain_name, Intent.UPSERT, self.row_type.values(row), row_type=self.row_type)
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
         """Build the write for `patch` without applying it."""
         if not columns:
             raise UsageError(f"nothing to patch in table {self.name!r}; pass at least one column=value")
-        return Write(self.schema, self.plain_name, Intent.PATCH, self.row_type.columns(columns), self._key(key))
+        values = self.row_type.patch(columns)
+        return Write(self.schema, self.plain_name, Intent.PATCH, values, self._key(key), row_type=self.row_type)
 
     def deleting(self, key: Key) -> Write:
         """Build the write for `delete` without applying it."""

@@ -12,7 +12,7 @@ from meshnode.features.tables import live_query, table
 from meshnode.features.tables.change_feed import ChangeFeed, ChangePage
 from meshnode.features.tables.live_query import Params, live_rows, query_rows, rows_until
 from meshnode.features.tables.row_writes import Write
-from meshnode.features.tables.table import Table
+from meshnode.features.tables.table import MismatchHandler, Table
 from meshnode.features.tables.transaction import Transaction
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import DatabaseFile
@@ -49,8 +49,8 @@ class TableAccess(ABC):
     def table(self: Host, name: str, row: type[Any] = dict) -> Table[Any]:
         """Return a handle to the table `name` or `schema.name`.
 
-        `row` is a dataclass or `msgspec.Struct` whose fields are the columns. By default rows are dicts. Raises
-        UsageError if a field has a type that no column can store (SSP/1 §2).
+        `row` is a dataclass, `msgspec.Struct` or pydantic model whose fields are the columns. By default rows are
+        dicts. Raises UsageError if a field has a type that no column can store (SSP/1 §2).
         """
         return Table(self, name, row)
 
@@ -58,26 +58,37 @@ class TableAccess(ABC):
     def live(self: Host, sql: str, params: Params = ...) -> AsyncIterator[list[dict[str, Any]]]: ...
 
     @overload
-    def live(self: Host, sql: str, params: Params = ..., *, row: type[T]) -> AsyncIterator[list[T]]: ...
+    def live(
+        self: Host, sql: str, params: Params = ..., *, row: type[T], misfit: MismatchHandler | None = ...
+    ) -> AsyncIterator[list[T]]: ...
 
-    def live(self: Host, sql: str, params: Params = (), *, row: type[Any] = dict) -> AsyncIterator[list[Any]]:
+    def live(
+        self: Host, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
+    ) -> AsyncIterator[list[Any]]:
         """Yield the result of a SELECT now and whenever it changes, until the node closes.
 
         The query runs on its own thread and read-only connection, and can read both replicated and local tables. Each
         result is a complete list of at most 100,000 dicts or `row` objects. Writes in quick succession produce one
         result. Raises UsageError if the statement is not a valid SELECT.
+
+        With `row`, the query sees a table as `Table.rows` does, and `misfit` skips rows in the same way. It is called
+        on the query's thread.
         """
-        return live_rows(self, sql, params, row)
+        return live_rows(self, sql, params, row, misfit)
 
     @overload
     async def query(self: Host, sql: str, params: Params = ...) -> list[dict[str, Any]]: ...
 
     @overload
-    async def query(self: Host, sql: str, params: Params = ..., *, row: type[T]) -> list[T]: ...
+    async def query(
+        self: Host, sql: str, params: Params = ..., *, row: type[T], misfit: MismatchHandler | None = ...
+    ) -> list[T]: ...
 
-    async def query(self: Host, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
+    async def query(
+        self: Host, sql: str, params: Params = (), *, row: type[Any] = dict, misfit: MismatchHandler | None = None
+    ) -> list[Any]:
         """Run a SELECT once and return its rows, with the same rules as `live`."""
-        return await query_rows(self, sql, params, row)
+        return await query_rows(self, sql, params, row, misfit)
 
     @overload
     async def until(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -81,6 +81,16 @@ class Tx:
         """Run one statement for every row."""
         self._fault(sql)
         return self._connection.executemany(sql, rows)
+
+    def define(
+        self, collations: Mapping[str, Callable[[str, str], int]], functions: Mapping[str, Callable[..., Any]]
+    ) -> None:
+        """Register collations and pure SQL functions on the connection, unless it has those collations already."""
+        if not collations.keys() <= {name for _, name in self._connection.execute("PRAGMA collation_list")}:
+            for name, function in functions.items():
+                self._connection.create_function(name, -1, function)
+            for name, compare in collations.items():
+                self._connection.create_collation(name, compare)
 
     @property
     def active(self) -> bool:

@@ -107,6 +107,14 @@ class Reader:
         finally:
             self._connection.set_authorizer(None)
 
+    def shadow(self, tx: Tx, table: str, select: str) -> None:
+        """Make the quoted name `table` stand for a SELECT until the snapshot ends."""
+        tx.execute("PRAGMA query_only = OFF")  # the file itself is open read-only
+        try:
+            tx.execute(f"CREATE TEMP VIEW {table} AS {select}")
+        finally:
+            tx.execute("PRAGMA query_only = ON")
+
     def interrupt(self) -> None:
         """Abort the running statement from another thread."""
         self._connection.interrupt()

@@ -27,6 +27,7 @@ from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.row_states import unpack_state
 from meshnode.store.tables.token_keys import complete_key
 from meshnode.store.tables.value_lookup import lookup_values
+from meshnode.store.tables.whole_rows import WholeRows
 
 _PAGE: Final = 1000
 ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows needs a scan
@@ -40,6 +41,7 @@ class Row(NamedTuple):
     key_bytes: bytes
     cleared: list[str]  # columns that a delete cleared
     unmaterialized: list[str]  # columns that were never written
+    incomplete: bool = False  # only the remainder that an edit left of a deleted row
 
 
 class StoredRow(NamedTuple):
@@ -74,6 +76,7 @@ class Table:
         self._tx = tx
         self.entry = entry
         self.destination: ReplicatedTable = destination
+        self._whole_rows = WholeRows(tx, entry, destination)
         where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
         names = ", ".join(map(quote, destination.columns)) or "1"
         self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
@@ -121,6 +124,12 @@ class Table:
         )
         return self._live(found)
 
+    def with_cleared_columns(self) -> Iterator[Row]:
+        """Yield the live rows that have a column which a delete cleared. This scans the table's row states."""
+        for key_bytes, state in row_states.resurrected(self._tx, self.destination.no):
+            if state.cleared(self.destination.columns) and (row := self._row(key_bytes, state)) is not None:
+                yield row
+
     def _live(self, found: Iterable[tuple[bytes, bytes]]) -> Iterator[Row]:
         """Yield rows one at a time, since a single key can be a megabyte."""
         for key_bytes, state in found:
@@ -150,7 +159,7 @@ class Table:
         shown.update(dict.fromkeys(cleared))
         for name in unmaterialized:  # SQL shows NULL or the default for these
             del shown[name]
-        return Row(key, shown, key_bytes, cleared, unmaterialized)
+        return Row(key, shown, key_bytes, cleared, unmaterialized, self._whole_rows.is_incomplete(key_bytes, state))
 
 
 def key_of(key_bytes: bytes) -> dict[str, Any]:

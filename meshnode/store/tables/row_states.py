@@ -15,6 +15,7 @@ from meshnode.store.tables import pending_rows
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 
 _SIZES: Final = (1, 8, 64, 512)  # keys per query; few sizes, so that prepared statements are reused
+_DELETED_BYTES: Final = len(RowState(bytes(64)).pack())
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowState, str | None]]:
@@ -87,6 +88,17 @@ def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:
                 moved.append((state.pack(), table_no, key))
         tx.executemany("UPDATE meshnode_rows SET state = ? WHERE table_no = ? AND key = ?", moved)
         after = found[-1][0]
+
+
+def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
+    """Return the key and state of each row that exists above a tombstone and is not withheld."""
+    # A packed state is the MessagePack array [tombstone or nil, groups], and a deleted row has no groups.
+    found = tx.execute(
+        "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND state >= x'92c4' AND length(state) > ?"
+        " AND reason IS NULL",
+        (table_no, _DELETED_BYTES),
+    )
+    return [(key, unpack_state(state)) for key, state in found]
 
 
 def withheld(tx: Tx, table_no: int) -> list[bytes]:

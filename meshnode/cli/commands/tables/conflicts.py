@@ -121,8 +121,10 @@ def _row(conflict: ConflictView) -> dict[str, object]:
 
 
 def _explanation(conflict: ConflictView, app: str | None) -> str:
-    """Say why an adopted file does not show a row, and which command brings it back."""
+    """Say why a row is hidden, and which command brings it back."""
     short, hidden = conflict.id[:_SHORT], conflict.theirs if conflict.shown == "ours" else conflict.ours
+    if conflict.kind == "write":  # the edit has won, but the delete took the rest of the row
+        hidden = conflict.ours if conflict.shown == "ours" else conflict.theirs
     text = f"{short}: {printable(conflict.detail)}"
     if conflict.kind in ("duplicate", "invalid"):
         return text

@@ -14,10 +14,10 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.provenance import Provenance
-from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
+from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 _TYPED_ROWS: Final = 2  # more rows than this are not typed in the moment of a migration
@@ -44,7 +44,7 @@ def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChang
         if not (each.exact and exact[each.row[0], each.column] > _TYPED_ROWS):  # such as a random id for every row
             by_table.setdefault(each.row[0], {}).setdefault(each.row[1], []).append(each)
     for table_no, by_key in by_table.items():
-        for key, events in store_rows.paged_histories(workspace.tx, table_no, list(by_key)):
+        for key, events in whole_rows.paged_histories(workspace.tx, table_no, list(by_key)):
             for each in by_key[key]:
                 yield from _settle(workspace, workspace.tables[table_no], each, events)
 

@@ -13,7 +13,7 @@ from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState
 
 _PAGE: Final = 1024
@@ -76,7 +76,7 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
 def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     """Return the author of a cell's latest value that no migration made. This scans the log."""
     provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
-    events = store_rows.histories(workspace.tx, conflict.table_no, [conflict.key_bytes])[conflict.key_bytes]
+    events = whole_rows.histories(workspace.tx, conflict.table_no, [conflict.key_bytes])[conflict.key_bytes]
     written = (each for each in reversed(events) if each.columns and column in each.columns)
     edits = (each for each in written if not provenance.is_generated(column, each.rank, (each.columns or {})[column]))
     return next((each.site for each in edits), None)

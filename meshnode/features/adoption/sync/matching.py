@@ -27,7 +27,7 @@ from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
 from meshnode.model.event import Event
 from meshnode.store.log import removed_ranges
-from meshnode.store.tables import token_keys
+from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState
 from meshnode.store.tables.definition import quote
 
@@ -77,7 +77,7 @@ class Matcher:
         """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
         tx, table = workspace.tx, self._table
         thinned = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
-        for key, events in store_rows.histories(tx, table.no, self._doubts).items():
+        for key, events in whole_rows.histories(tx, table.no, self._doubts).items():
             doubt, base, stored = self._doubts[key], base_rows.get(tx, (table.no, key)), store_rows.load(tx, table, key)
             if base is None or base.unsigned is None or stored is None:
                 continue

@@ -23,7 +23,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import removed_ranges, watermarks
-from meshnode.store.tables import token_keys
+from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -157,7 +157,7 @@ def restore_row(
     stored = store_rows.load(workspace.tx, table, key)
     if stored is None:
         return []
-    logged = store_rows.undeleted(store_rows.histories(workspace.tx, table.no, [key])[key])
+    logged = whole_rows.undeleted(whole_rows.histories(workspace.tx, table.no, [key])[key])
     values = {**(known or {}), **logged, **stored.values, **(edit or {})}
     return create_row(
         workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values}

@@ -20,10 +20,10 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Queue, Workspace
-from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.log import held
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.whole_rows import needs_delete_first
 
 UNSIGNED: Final = "unsigned"
 """The notice kind for captured writes that this device may not sign."""
@@ -268,9 +268,6 @@ def create_row(
 
     The delete clears what is left of an earlier row, and tells other devices that the write is not an edit of it.
     """
-    tombstone = stored and stored.state.tombstone
-    cleared = stored is None or (
-        not stored.state.exists and tombstone and tombstone[SITE_OF_RANK] == workspace.context.site
-    )
+    cleared = stored is None or not needs_delete_first(stored.state, workspace.context.site)
     writes = [table.change(key, part) for part in limits.payloads(cells, len(table.encode_key(key)))]
     return writes if cleared else [table.change(key, None), *writes]

@@ -1,25 +1,21 @@
-"""Read the store's version of a row, and its earlier versions from the log."""
+"""Read the store's version of a row."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any
 
 from meshnode.codec import cbor
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
-from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import quote
-
-_ROWS_PER_SCAN: Final = 50_000
+from meshnode.store.tables.whole_rows import is_whole
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +58,7 @@ def load(tx: Tx, table: BoundTable, key_bytes: bytes) -> StoreRow | None:
     row = tx.execute(_select(table.text, names, tuple(key)), tuple(key.values())).fetchone() if state.exists else None
     if row is None:
         return StoreRow(state, key, whole=False)
-    return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, _is_whole(table, state))
+    return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, is_whole(state, table.app.columns))
 
 
 def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
@@ -75,45 +71,3 @@ def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
 def _select(table: str, names: tuple[str, ...], key_names: tuple[str, ...]) -> str:
     where = " AND ".join(f"{quote(name)} = ?" for name in key_names)
     return f"SELECT {', '.join(map(quote, names)) or 1} FROM main.{quote(table)} WHERE {where}"  # noqa: S608
-
-
-def _is_whole(table: BoundTable, state: RowState) -> bool:
-    """A write by the author of the delete is a new row. One by another site may be an edit that never saw it."""
-    if state.tombstone is None or all(name in state.columns for name in table.app.columns):
-        return True
-    deleter = state.tombstone[SITE_OF_RANK]
-    return any(rank is not None and rank[SITE_OF_RANK] == deleter for rank in (state.upsert, *state.columns.values()))
-
-
-def histories(tx: Tx, table_no: int, keys: Collection[bytes]) -> dict[bytes, list[Event]]:
-    """Return the logged events of these rows, oldest first. This scans the log."""
-    events: dict[bytes, list[Event]] = {key: [] for key in keys}
-    if keys:
-        part = next(iter(keys)) if len(keys) == 1 else b"row_key"
-        for (data,) in tx.execute(
-            "SELECT event FROM meshnode_log WHERE table_no = ? AND instr(event, ?)", (table_no, part)
-        ):
-            event = event_log.parse(data)
-            if event.key_bytes in events:
-                events[event.key_bytes].append(event)
-    return {key: sorted(found, key=lambda event: event.rank) for key, found in events.items()}
-
-
-def paged_histories(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, list[Event]]]:
-    """Yield the `histories` of more rows than fit in memory."""
-    for start in range(0, len(keys), _ROWS_PER_SCAN):
-        yield from histories(tx, table_no, set(keys[start : start + _ROWS_PER_SCAN])).items()
-
-
-def undeleted(events: Iterable[Event]) -> Values:
-    """Return the cells that a row would have if its last delete had not happened."""
-    values: Values = {}
-    deleter = None
-    for event in events:
-        if event.columns is None:
-            deleter = event.site
-            continue
-        if event.site == deleter:
-            values, deleter = {}, None
-        values.update(event.columns)
-    return values

@@ -1,0 +1,98 @@
+"""Support for pydantic models. pydantic is optional, and is imported only once the application has used it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping
+from datetime import date, datetime
+from functools import lru_cache
+from typing import Annotated, Any, Final
+
+_CONSTRAINED: Final[Mapping[str, type]] = {
+    "AwareDatetime": datetime,
+    "PastDatetime": datetime,
+    "FutureDatetime": datetime,
+    "PastDate": date,
+    "FutureDate": date,
+}
+
+
+def is_model(python: Any) -> bool:
+    """Return whether this is a subclass of pydantic 2's BaseModel."""
+    pydantic = sys.modules.get("pydantic")
+    is_subclass = pydantic is not None and isinstance(python, type) and issubclass(python, pydantic.BaseModel)
+    return is_subclass and hasattr(python, "model_fields")
+
+
+def is_pydantic_type(python: Any) -> bool:
+    """Return whether pydantic converts this type itself, as it does for models and URLs."""
+    return isinstance(python, type) and hasattr(python, "__get_pydantic_core_schema__")
+
+
+def base_type(python: Any) -> Any:
+    """Return the standard type that a class such as `AwareDatetime` stands for, or else the argument."""
+    is_marker = isinstance(python, type) and python.__module__ == "pydantic.types"
+    return _CONSTRAINED.get(python.__name__, python) if is_marker else python
+
+
+def is_text(python: type) -> bool:
+    """Return whether a pydantic type is a string in JSON, and not a secret, which pydantic would mask."""
+    try:
+        schema = _adapter(python).json_schema()
+    except (TypeError, RuntimeError):
+        return False
+    return schema.get("type") == "string" and not schema.get("writeOnly")
+
+
+def to_json_value(value: Any) -> Any:
+    """Convert a value of a pydantic type to JSON's types. Raises ValueError if it would read back differently."""
+    python: type = type(value)
+    adapter = _adapter(python)
+    dumped = adapter.dump_python(value, mode="json", round_trip=True, by_alias=False)
+    if adapter.dump_python(from_json_value(python, dumped)) != adapter.dump_python(value):
+        raise ValueError(f"this {python.__name__} changes when converted to JSON, as a secret or NaN does")
+    return dumped
+
+
+def from_json_value(python: type, value: Any) -> Any:
+    """Build a value of a pydantic type from JSON's types. Raises ValueError if it is invalid."""
+    return _validated(lambda: _adapter(python).validate_python(value, strict=False, by_alias=False, by_name=True))
+
+
+def build(model: Any, values: Mapping[str, Any]) -> Any:
+    """Validate field values into a model. Raises pydantic's ValidationError, which is a ValueError."""
+    return model.model_validate(values, by_alias=False, by_name=True)
+
+
+def constraint_check(info: Any) -> Callable[[Any], object] | None:
+    """Return a function that raises ValueError if a value breaks a field's constraints, or None if it has none."""
+    if not info.metadata:
+        return None
+    from pydantic import TypeAdapter
+
+    annotated: Any = Annotated
+    adapter = TypeAdapter(annotated[(info.annotation, *info.metadata)])
+    return lambda value: _validated(lambda: adapter.validate_python(value))
+
+
+def first_problem(error: Exception) -> tuple[str, str]:
+    """Return the field that an error blames, if it comes from pydantic, and a one-line message."""
+    if not type(error).__module__.startswith("pydantic") or not hasattr(error, "errors"):
+        return "", str(error)
+    first = error.errors()[0]
+    return str(first["loc"][0]) if first["loc"] else "", first["msg"]
+
+
+def _validated(validate: Callable[[], Any]) -> Any:
+    try:
+        return validate()
+    except ValueError as error:
+        field, message = first_problem(error)
+        raise ValueError(f"{field}: {message}" if field else message) from error
+
+
+@lru_cache(maxsize=256)
+def _adapter(python: type) -> Any:
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(python)

@@ -1,0 +1,34 @@
+"""Mark a write to a deleted key as an insert, so that no device takes it for an offline edit (profile §5.10)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from meshnode.codec import cbor
+from meshnode.engine.apply.local_writes import LocalChange, require_table
+from meshnode.engine.core.context import Context
+from meshnode.merge.rows import RowState
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.whole_rows import needs_delete_first
+
+
+def insert_over(context: Context, table: ReplicatedTable, state: RowState, change: LocalChange) -> list[LocalChange]:
+    """Return the changes that replace a deleted or incomplete row. A write of every column needs no delete first."""
+    if table.columns.keys() <= (change.columns or {}).keys() or not needs_delete_first(state, context.site):
+        return [change]
+    return [LocalChange(change.schema, change.table, change.key, None, missing_ok=True), change]
+
+
+def marking_inserts(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> Iterator[LocalChange]:
+    """Yield changes to one table, applying `insert_over` to the first write to each deleted row."""
+    _, table = require_table(context, tx, changes[0].schema, changes[0].table)
+    keys = [cbor.encode(dict(each.key)) if table.resolves(each.key) else b"" for each in changes]
+    states = row_states.load(tx, table.no, keys)
+    for key, change in zip(keys, changes, strict=True):
+        state, _ = states.pop(key, (None, None))
+        if state is None or state.exists or change.columns is None:
+            yield change
+        else:
+            yield from insert_over(context, table, state, change)

@@ -1,0 +1,162 @@
+"""Find the fields of a dataclass, a msgspec.Struct or a pydantic model, and choose a codec for each."""
+
+from __future__ import annotations
+
+import dataclasses
+import types
+import typing
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from enum import Enum
+from pathlib import PurePath
+from typing import Any, Final, cast
+
+import msgspec
+
+from meshnode.errors import UsageError
+from meshnode.features.tables import pydantic_models
+from meshnode.features.tables.field_types import (
+    ANY_CODEC,
+    FIELD_CODECS,
+    SUPPORTED_TYPES_TEXT,
+    FieldCodec,
+    enum_codec,
+    literal_codec,
+    path_codec,
+    type_name,
+)
+from meshnode.features.tables.json_fields import json_codec
+from meshnode.model.event import Scalar
+
+_NONE: Final = type(None)
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A field of a row type and its column."""
+
+    name: str  # the attribute name
+    column: str
+    kind: FieldCodec
+    optional: bool  # accepts None
+    default: Callable[[], Any] | None
+    check: Callable[[Any], object] | None = None  # raises ValueError if a value breaks the field's constraints
+
+    @property
+    def required(self) -> bool:
+        """Whether a row without a value for this field cannot be read."""
+        return not self.optional and self.default is None
+
+    def stored_default(self) -> Scalar:
+        """Return the default as a column value, or None if there is none that a column can hold."""
+        try:
+            return None if self.default is None else self.kind.write(self.default())
+        except ValueError:
+            return None
+
+
+def is_row_class(python: type) -> bool:
+    """Return whether `fields_of` supports this class."""
+    return issubclass(python, msgspec.Struct) or dataclasses.is_dataclass(python) or pydantic_models.is_model(python)
+
+
+def fields_of(python: Any) -> Iterator[Field]:
+    """Yield the fields of a row class. Raises UsageError for a field whose type no column can store."""
+    if pydantic_models.is_model(python):
+        yield from _model_fields(python)
+        return
+    try:
+        hints = typing.get_type_hints(python)
+    except NameError as error:
+        raise UsageError(f"cannot resolve the field types of {python.__name__}: {error}") from error
+    if issubclass(python, msgspec.Struct):
+        for each in msgspec.structs.fields(python):
+            default = _default(each.default, each.default_factory, msgspec.NODEFAULT)
+            yield _field(python, each.name, each.encode_name, hints[each.name], default)
+        return
+    for entry in dataclasses.fields(python):
+        if entry.init:
+            default = _default(entry.default, entry.default_factory, dataclasses.MISSING)
+            yield _field(python, entry.name, entry.name, hints[entry.name], default)
+
+
+def _model_fields(model: Any) -> Iterator[Field]:
+    if model.model_config.get("extra") == "allow":
+        raise UsageError(
+            f"{model.__name__} allows extra fields, which no column would store; keep them in a dict field"
+        )
+    model.model_rebuild(raise_errors=False)  # resolves forward references
+    for name, info in model.model_fields.items():
+        # A default that is computed from other fields has no value of its own.
+        has_default = not (info.is_required() or info.default_factory_takes_validated_data)
+        default = (lambda info=info: info.get_default(call_default_factory=True)) if has_default else None
+        field = _field(model, name, name, info.annotation, default)
+        yield replace(field, check=pydantic_models.constraint_check(info))
+
+
+def _default(value: Any, factory: Any, none: Any) -> Callable[[], Any] | None:
+    if factory is not none:
+        return cast("Callable[[], Any]", factory)
+    return None if value is none else lambda: value
+
+
+def _field(python: type, name: str, column: str, hint: Any, default: Callable[[], Any] | None) -> Field:
+    members = list(_members(hint))
+    kind = _codec([each for each in members if each not in (_NONE, msgspec.UnsetType)])
+    if kind is None:
+        raise UsageError(
+            f"field {name!r} of {python.__name__} has unsupported type {type_name(hint)}; use {SUPPORTED_TYPES_TEXT}, "
+            "a Literal, or a list, dict or dataclass of these"
+        )
+    return Field(name, column, kind, _NONE in members or hint is Any, default)
+
+
+def _members(hint: Any) -> Iterator[Any]:
+    """Yield the members of a union, without the wrappers that do not affect values. Each Literal has one value."""
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin in (typing.Union, types.UnionType):
+        for each in arguments:
+            yield from _members(each)
+    elif origin is typing.Literal:
+        yield from (_NONE if each is None else origin[each] for each in arguments)
+    elif origin is typing.Annotated:
+        yield from _members(arguments[0])
+    elif isinstance(hint, typing.NewType):
+        yield from _members(hint.__supertype__)
+    elif type(hint).__name__ == "TypeAliasType":  # the `type` statement of Python 3.12
+        yield from _members(hint.__value__)
+    else:
+        yield pydantic_models.base_type(hint)
+
+
+def _codec(members: list[Any]) -> FieldCodec | None:
+    if members and all(typing.get_origin(each) is typing.Literal for each in members):
+        return literal_codec([typing.get_args(each)[0] for each in members])
+    if len(members) != 1:
+        return None
+    (hint,) = members
+    if hint is Any:
+        return ANY_CODEC
+    if isinstance(hint, type):
+        if hint in FIELD_CODECS:
+            return FIELD_CODECS[hint]
+        if issubclass(hint, Enum):
+            return enum_codec(hint)
+        if issubclass(hint, PurePath):
+            return path_codec(hint)
+    return json_codec(hint) or _pydantic_text_codec(hint)
+
+
+def _pydantic_text_codec(python: Any) -> FieldCodec | None:
+    """Return the codec for a type such as `HttpUrl`."""
+    if not (pydantic_models.is_pydantic_type(python) and pydantic_models.is_text(python)):
+        return None
+    text = FIELD_CODECS[str]
+
+    def write(value: Any) -> Scalar:
+        valid = pydantic_models.from_json_value(python, value)
+        return text.write(pydantic_models.to_json_value(valid))
+
+    return replace(
+        text, name=python.__name__, write=write, read=lambda value: pydantic_models.from_json_value(python, value)
+    )

@@ -1,0 +1,171 @@
+"""Counting, ordering and paging the rows of a table that match a condition."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from itertools import islice
+from typing import Any, Final
+
+from meshnode.api.views.common import RowView
+from meshnode.errors import RowError, UsageError
+from meshnode.features.tables import typed_sql
+from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.where import Condition
+from meshnode.model.event import Scalar
+from meshnode.runtime.row_queries import row_view
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import queries
+from meshnode.store.tables.definition import ReplicatedTable, quote
+
+_ERROR, _RANGE, _MISUSE = 1, 25, 21  # SQLite result codes that blame the statement, not the database
+_PAGE: Final = 256  # rows read at a time
+
+
+class RowPages:
+    """The pages of one `rows` call. Each page may be read in another snapshot."""
+
+    def __init__(
+        self,
+        name: tuple[str, str],
+        condition: Condition,
+        order_by: str | Sequence[str] = (),
+        limit: int | None = None,
+        offset: int = 0,
+    ) -> None:
+        for argument, value in (("limit", 0 if limit is None else limit), ("offset", offset)):
+            if type(value) is not int or not 0 <= value < 2**62:
+                raise UsageError(f"`{argument}` must be an integer from 0 to 2**62, not {value!r}")
+        self.done = False
+        self._name = name
+        self._condition = condition
+        self._order = _parse_order(order_by, condition.row_type)
+        self._left = limit
+        self._skip = offset
+        self._after: tuple[Scalar, ...] | None = None
+        self._source: str | None = None
+
+    @property
+    def may_be_slow(self) -> bool:
+        """Whether a page may take a scan of the table."""
+        return bool(self._condition.sql or self._order or self._skip)
+
+    def read(self, tx: Tx) -> list[RowView]:
+        """Return the next page. A sorted result is one page, because each page would have to sort again."""
+        table = queries.Table(tx, *self._name)
+        _check(table.destination, self._condition, [name for name, _ in self._order])
+        size = self._left if self._order else _PAGE if self._left is None else min(self._left, _PAGE)
+        with _blaming(self._condition), closing(self._keys(tx, table.destination)) as keys:
+            found = _visible(table, keys, self._condition.row_type)
+            page = list(islice(found, self._skip, None if size is None else self._skip + size))
+        self._skip = 0
+        self._left = None if self._left is None else self._left - len(page)
+        self.done = len(page) != size or self._left == 0
+        if page:
+            self._after = tuple(page[-1].key[column.name] for column in table.destination.key)
+        return [row_view(row) for row in page]
+
+    def _keys(self, tx: Tx, table: ReplicatedTable) -> Any:
+        order = [quote(name) + (" DESC" if descending else "") for name, descending in self._order]
+        if self._source is None:
+            self._source = _source(tx, table, self._condition, " ".join(order))
+        return _select_keys(tx, table, self._source, self._condition, order, self._after)
+
+
+def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[dict[str, Any]]:
+    """Return the keys of all matching rows. Raises UsageError for an invalid condition."""
+    destination = table.destination
+    _check(destination, condition)
+    with _blaming(condition):
+        keys = _select_keys(tx, destination, _source(tx, destination, condition), condition).fetchall()
+    return [row.key for row in _visible(table, keys, condition.row_type)]
+
+
+def row_count(tx: Tx, name: tuple[str, str], condition: Condition) -> int:
+    """Count the matching SQL rows that the row type does not hide. Raises UsageError for an invalid condition."""
+    table = queries.Table(tx, *name)
+    _check(table.destination, condition)
+    complete = typed_sql.complete_rows(tx, table, condition.row_type.hides) if condition.row_type.fields else ""
+    with _blaming(condition):
+        sql = (
+            f"SELECT count(*) FROM {_source(tx, table.destination, condition, where=complete)} WHERE {_term(condition)}"  # noqa: S608
+        )
+        return int(tx.execute(sql, condition.parameters).fetchall()[0][0])
+
+
+def _parse_order(order_by: str | Sequence[str], row_type: RowType[Any]) -> list[tuple[str, bool]]:
+    """Return each column with whether it is descending."""
+    terms = [order_by] if isinstance(order_by, str) else order_by
+    if not isinstance(terms, Sequence) or not all(isinstance(term, str) for term in terms):
+        raise UsageError(f'`order_by` must be a column name or a list of them, as in ["-due", "id"], not {order_by!r}')
+    order = [(term.removeprefix("-"), term.startswith("-")) for term in terms]
+    for name, _ in order:
+        row_type.field(name)
+    return order
+
+
+def _check(table: ReplicatedTable, condition: Condition, ordered: Sequence[str] = ()) -> None:
+    """Raise RowError if the table does not fit the row type, or lacks a column that was named."""
+    condition.row_type.check(table)
+    for name in (*condition.columns, *ordered):
+        if name not in table.columns and name not in table.key_names:
+            raise RowError(table.text, name, "the table has no such column")
+
+
+def _source(tx: Tx, table: ReplicatedTable, condition: Condition, order: str = "", *, where: str = "") -> str:
+    """Return the subquery to select from. It repeats the key as stored, since a Decimal key compares differently."""
+    sql = f"{condition.sql} {order}"
+    expressions = typed_sql.column_expressions(tx, table, condition.row_type.fields, sql)
+    keys = [f"{quote(column.name)} AS {alias}" for column, alias in zip(table.key, _key_aliases(table), strict=True)]
+    typed_sql.prepare(tx)
+    return f"({typed_sql.select(tx, table, expressions, sql, where=where, extra=keys)}) AS {quote(table.text)}"
+
+
+def _key_aliases(table: ReplicatedTable) -> list[str]:
+    return [f"meshnode_key_{number}" for number in range(len(table.key))]
+
+
+def _term(condition: Condition) -> str:
+    return f"({condition.sql}\n)" if condition.sql else "1"  # the condition may end in a comment
+
+
+def _select_keys(
+    tx: Tx,
+    table: ReplicatedTable,
+    source: str,
+    condition: Condition,
+    order: Sequence[str] = (),
+    after: tuple[Scalar, ...] | None = None,
+) -> Any:
+    key = ", ".join(_key_aliases(table))
+    where = _term(condition) + ("" if after is None else f" AND ({key}) > ({', '.join('?' * len(after))})")
+    typed_sql.prepare(tx)  # a later page may be on another connection
+    sql = f"SELECT {key} FROM {source} WHERE {where} ORDER BY {', '.join((*order, key))}"  # noqa: S608
+    return tx.execute(sql, (*condition.parameters, *(after or ())))
+
+
+def _visible(table: queries.Table, keys: Any, row_type: RowType[Any]) -> Iterator[queries.Row]:
+    """Load the rows with these keys, skipping hidden rows and unreplicated ones that plain SQL inserted."""
+    names = [column.name for column in table.destination.key]
+    for values in keys:
+        key = dict(zip(names, values, strict=True))
+        row = table.get(key) if table.destination.resolves(key) else None
+        if row is not None and not row_type.hides(row):
+            yield row
+
+
+@contextmanager
+def _blaming(condition: Condition) -> Iterator[None]:
+    """Turn SQLite's complaint about the caller's SQL into a UsageError."""
+    try:
+        yield
+    except Exception as error:
+        if not condition.sql or not _is_statement_error(error):
+            raise
+        table = condition.row_type.table
+        raise UsageError(f"invalid condition {condition.sql!r} on table {table!r}: {error}") from error
+
+
+def _is_statement_error(error: Exception) -> bool:
+    code = getattr(error, "sqlite_errorcode", None)
+    return type(error).__name__ == "ProgrammingError" or (code is not None and code & 0xFF in (_ERROR, _RANGE, _MISUSE))

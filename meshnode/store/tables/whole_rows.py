@@ -1,0 +1,174 @@
+"""Tell a whole row from the remainder that an edit leaves of a deleted row, and recover the rest (profile §5.10)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import cached_property
+from itertools import islice
+from typing import Any, Final
+
+from meshnode.merge.rows import RowState
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.tokens import is_internal
+from meshnode.store.log import event_log, schema_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import row_states
+from meshnode.store.tables.definition import ReplicatedTable
+
+_SAMPLE: Final = 256  # rows whose columns are taken as examples of an insert
+
+COPIED_WHOLE: Final = bytes(64)
+COPIED_INCOMPLETE: Final = bytes(16) + b"\1" * 48
+"""Stand-in ranks with which a copy that has no log, such as an attached app's, records the node's verdict."""
+
+_ROWS_PER_SCAN: Final = 50_000
+
+
+def is_whole(state: RowState, columns: Iterable[str]) -> bool:
+    """Return whether a live row was never deleted, has all these columns, or was written again by its deleter.
+
+    A write by any other site may be an edit that never saw the delete.
+    """
+    if state.tombstone is None or all(name in state.columns for name in columns):
+        return True
+    deleter = state.tombstone[SITE_OF_RANK]
+    return any(rank is not None and rank[SITE_OF_RANK] == deleter for rank in (state.upsert, *state.columns.values()))
+
+
+def needs_delete_first(state: RowState, site: bytes) -> bool:
+    """Return whether `site` must sign a delete before it inserts this key, so that peers see an insert, not an edit."""
+    return state.exists or state.tombstone is None or state.tombstone[SITE_OF_RANK] != site
+
+
+class WholeRows:
+    """Applies `is_whole` to one table within one snapshot.
+
+    A row needs only the columns that its writer had, so that adding a column never makes a row incomplete.
+    """
+
+    def __init__(self, tx: Tx, entry: TableEntry, table: ReplicatedTable) -> None:
+        self._tx = tx
+        self._entry = entry
+        self._table = table
+        self._history: dict[bytes, list[Event]] = {}  # of the last row that needed it
+
+    def is_incomplete(self, key: bytes, state: RowState) -> bool:
+        """Return whether the row exists, but only as the remainder of an edit."""
+        if not state.exists or is_whole(state, self._table.columns):
+            return False
+        if state.upsert == COPIED_INCOMPLETE:
+            return True
+        return not self._is_insert(key, state) and self.first_insert(key, state) is None
+
+    def first_insert(self, key: bytes, state: RowState) -> Rank | None:
+        """Return the rank of the write that inserted a deleted row again, which later edits may have overwritten."""
+        if state.tombstone is None or state.upsert is None:
+            return None
+        oldest = min(state.columns.values(), default=state.upsert)
+        for event in _events_between(self._tx, self._table.no, key, state.tombstone, oldest):
+            written = dict.fromkeys(self._local_names(event.columns or ()), event.rank)
+            if self._is_insert(key, RowState(state.tombstone, event.rank, written)):
+                return event.rank
+        return None
+
+    def _is_insert(self, key: bytes, state: RowState) -> bool:
+        """Return whether the state is a whole row for the device that wrote it last."""
+        entry, write = self._entry, state.upsert
+        assert write is not None
+        if is_whole(state, self._table.columns):
+            return True
+        definition = schema_records.definition_by(self._tx, write[SITE_OF_RANK], entry.schema, entry.name)
+        if definition is not None and not definition.removed and definition.issued < hlc_of_rank(write):
+            return is_whole(state, self._local_names(column.name for column in definition.columns))
+        # The writer's columns at the time are unknown, and an older release signs no delete before an insert.
+        if any(is_whole(state, columns) for columns in self._examples):
+            return True
+        lacks_last_columns = state.columns.keys() == set(islice(self._table.columns, len(state.columns) or 1))
+        if definition is None and lacks_last_columns and not has_delete_conflict(self._tx, self._table.no, key):
+            return True
+        before = self._columns_before_delete(key, state)
+        return is_whole(state, before) if before else not has_delete_conflict(self._tx, self._table.no, key)
+
+    @cached_property
+    def _examples(self) -> set[frozenset[str]]:
+        """The sets of columns that rows which were never deleted have."""
+        states = (state for _, state, _ in row_states.page(self._tx, self._table.no, b"", _SAMPLE))
+        return {self._local_names(state.columns) for state in states if state.tombstone is None} - {frozenset()}
+
+    def _columns_before_delete(self, key: bytes, state: RowState) -> frozenset[str]:
+        if key not in self._history:  # it takes a scan of the log
+            self._history = histories(self._tx, self._table.no, [key])
+        return self._local_names(undeleted(each for each in self._history[key] if each.rank < (state.tombstone or b"")))
+
+    def _local_names(self, names: Iterable[str]) -> frozenset[str]:
+        current = (self._table.aliases.get(name, name) for name in names)
+        return frozenset(name for name in current if name in self._table.columns and not is_internal(name))
+
+
+def has_delete_conflict(tx: Tx, table_no: int, key: bytes) -> bool:
+    """Return whether this device has an unresolved conflict between a write to the row and a delete."""
+    query = "SELECT 1 FROM meshnode_conflicts WHERE table_no = ? AND key = ? AND watched = 1 AND column_name IS NULL"
+    return bool(tx.execute(query, (table_no, key)).fetchall())
+
+
+def has_write_before(tx: Tx, table_no: int, key: bytes, position: int) -> bool:
+    """Return whether the log still has a write to the row before this position. This scans the log."""
+    found = tx.execute(
+        "SELECT event FROM meshnode_log WHERE table_no = ? AND position < ? AND instr(event, ?)",
+        (table_no, position, key),
+    ).fetchall()
+    events = (event_log.parse(data) for (data,) in found)
+    return any(event.key_bytes == key and event.columns is not None for event in events)
+
+
+def _events_between(tx: Tx, table_no: int, key: bytes, above: Rank, up_to: Rank) -> list[Event]:
+    """Return a row's logged events within a range of ranks, oldest first."""
+    found = tx.execute(  # naming the sites lets SQLite use the clock index
+        "SELECT event FROM meshnode_log WHERE site_no IN (SELECT no FROM meshnode_sites) AND physical BETWEEN ? AND ?"
+        " AND table_no = ? AND instr(event, ?)",
+        (hlc_of_rank(above).physical, hlc_of_rank(up_to).physical, table_no, key),
+    ).fetchall()
+    events = (event_log.parse(data) for (data,) in found)
+    wanted = (event for event in events if event.key_bytes == key and above < event.rank <= up_to)
+    return sorted(wanted, key=lambda event: event.rank)
+
+
+def histories(tx: Tx, table_no: int, keys: Collection[bytes]) -> dict[bytes, list[Event]]:
+    """Return the logged events of these rows, oldest first. This scans the log."""
+    events: dict[bytes, list[Event]] = {key: [] for key in keys}
+    if keys:
+        part = next(iter(keys)) if len(keys) == 1 else b"row_key"
+        for (data,) in tx.execute(
+            "SELECT event FROM meshnode_log WHERE table_no = ? AND instr(event, ?)", (table_no, part)
+        ):
+            event = event_log.parse(data)
+            if event.key_bytes in events:
+                events[event.key_bytes].append(event)
+    return {key: sorted(found, key=lambda event: event.rank) for key, found in events.items()}
+
+
+def paged_histories(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, list[Event]]]:
+    """Yield the `histories` of more rows than fit in memory."""
+    for start in range(0, len(keys), _ROWS_PER_SCAN):
+        yield from histories(tx, table_no, set(keys[start : start + _ROWS_PER_SCAN])).items()
+
+
+def undeleted(events: Iterable[Event], table: ReplicatedTable | None = None) -> dict[str, Any]:
+    """Return the cells that a row would have if its last delete had not happened.
+
+    With `table`, return only the cells that it accepts, under their current names.
+    """
+    deleted: dict[str, Any] = {}
+    live: dict[str, Any] = {}
+    deleter = None
+    for event in events:
+        if event.columns is None:
+            deleted, live, deleter = {**deleted, **live}, {}, event.site
+            continue
+        if event.site == deleter:  # it has seen its delete, so this is a new row
+            deleted = {}
+        live.update(event.columns if table is None else table.accepted(event.columns))
+    return {**deleted, **live}
