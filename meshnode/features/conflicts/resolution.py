@@ -6,7 +6,7 @@ the other author can tell that its writer had seen both sides. The stored confli
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -108,6 +108,7 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
         row = {**_undeleted(tx, entry, table, key), **wanted}
         incomplete = whole_rows.WholeRows(tx, entry, table).is_incomplete(conflict.key_bytes, state)
         if incomplete or not state.exists or (conflict.column is None and state.cleared(row)):
+            _check_restorable(tx, conflict, preferred, table.columns.keys() - row.keys())
             parts = payloads(row, len(conflict.key_bytes))
             first, *rest = (LocalChange(entry.schema, entry.name, key, part) for part in parts)
             return [*insert_over(context, table, state, first), *rest]
@@ -115,6 +116,18 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     if all(name in there and same_value(there[name], value) for name, value in wanted.items()):
         return []
     return [LocalChange(entry.schema, entry.name, key, wanted)]
+
+
+def _check_restorable(tx: Tx, conflict: Conflict, preferred: Side, missing: Collection[str]) -> None:
+    """Raise UsageError if this device deleted the row and has lost its values, which the editor still has."""
+    is_deleter = conflict.column is None and preferred.site != conflict.ours.site
+    if not (is_deleter and missing):
+        return
+    if not whole_rows.has_write_before(tx, conflict.table_no, conflict.key_bytes, conflict.position):
+        raise UsageError(
+            "this device has dropped the deleted row's other values: resolve the conflict on the device that edited "
+            "it, or write the row directly"
+        )
 
 
 def _undeleted(tx: Tx, entry: TableEntry, table: ReplicatedTable, key: Mapping[str, Any]) -> dict[str, Scalar]:

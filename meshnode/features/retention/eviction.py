@@ -68,11 +68,14 @@ def finish_eviction(context: Context, schema: str, name: str) -> None:
         pending_evictions.finish(tx, context.tables.number(tx, _registered(context, tx, schema, name)))
 
 
-def compaction(context: Context, schema: str, name: str) -> Sweep:
-    """Return the sweep that removes a table's superseded events."""
+def compaction(context: Context, schema: str, name: str, unconfirmed: Hlc | None = None) -> Sweep:
+    """Return the sweep that removes a table's superseded events.
+
+    Rows that this site deleted at or after `unconfirmed` keep their last values, in case a member has edited them.
+    """
     with context.transaction() as tx:
         number = context.tables.number(tx, _registered(context, tx, schema, name))
-        return Sweep(context, number, lambda _event, row: not row.needed, removed_ranges.COMPACTED)
+        return Sweep(context, number, lambda _event, row: not row.needed, removed_ranges.COMPACTED, unconfirmed)
 
 
 def rehydrate(context: Context, schema: str, name: str) -> int:

@@ -110,18 +110,19 @@ async def finish_evictions(storage: Storage) -> None:
         _log_deferred("eviction (resumes at the next start)", error)
 
 
-async def compact(storage: Storage, table: str | None) -> RetentionReport:
+async def compact(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], table: str | None) -> RetentionReport:
     """Remove superseded events from one table, or from all, and shrink the file."""
     names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
     size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
-    sweeps = []
-    for schema, name in names:
-        sweep = await storage.write(
-            lambda engine, schema=schema, name=name: eviction.compaction(engine.context, schema, name)  # type: ignore[misc]
-        )
-        await _run(storage, sweep)
-        sweeps.append(sweep)
+    sweeps = [await _compact_table(storage, read_mesh, schema, name) for schema, name in names]
     return await _shrink(storage, names, sweeps, size_before)
+
+
+async def _compact_table(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], schema: str, name: str) -> Sweep:
+    unconfirmed = await storage.read(lambda tx: risks.first_unconfirmed(read_mesh(tx), schema, name))
+    sweep = await storage.write(lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed))
+    await _run(storage, sweep)
+    return sweep
 
 
 async def _shrink(

@@ -1,6 +1,8 @@
-"""Read-only previews of the data that a retirement or an eviction puts at risk."""
+"""Read-only previews of the data that a retirement, an eviction or a compaction puts at risk."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
 
 from meshnode.api.views.common import RetirementPreview, table_text
 from meshnode.errors import CorruptStateError
@@ -58,31 +60,45 @@ def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: 
 
 def members_lacking(mesh: MeshSnapshot, schema: str, table: str, horizon: Hlc) -> list[bytes]:
     """Return the members that replicate the table and have not confirmed all of its events below `horizon`."""
-    if not mesh.policy.days(mesh.class_of(schema, table)):
-        return []
     return [
-        each.site for each in mesh.others() if each.cutoff is None and _lacks(mesh, each.site, schema, table, horizon)
+        member
+        for member in _recipients(mesh, schema, table)
+        if any(first < horizon for first in _unconfirmed(mesh, member, schema, table, mesh.membership.by_site))
     ]
 
 
-def _lacks(mesh: MeshSnapshot, member: bytes, schema: str, table: str, horizon: Hlc) -> bool:
-    """Return whether any event is covered by neither the member's watermark nor its acknowledgements."""
+def first_unconfirmed(mesh: MeshSnapshot, schema: str, table: str) -> Hlc | None:
+    """Return the clock of this device's first event in the table that a member has not confirmed, or None."""
+    members = _recipients(mesh, schema, table)
+    return min(
+        (first for each in members for first in _unconfirmed(mesh, each, schema, table, [mesh.own])), default=None
+    )
+
+
+def _recipients(mesh: MeshSnapshot, schema: str, table: str) -> list[bytes]:
+    is_sent = mesh.policy.days(mesh.class_of(schema, table))
+    return [each.site for each in mesh.others() if is_sent and each.cutoff is None]
+
+
+def _unconfirmed(mesh: MeshSnapshot, member: bytes, schema: str, table: str, authors: Iterable[bytes]) -> Iterator[Hlc]:
+    """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
     try:
         wants = offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains
         stream = backlog(mesh.tx, member, PATH, wants, mesh.now_ms)
     except CorruptStateError:
-        return True
+        yield ZERO
+        return
     if not wants(schema, table):
-        return False
-    for author in mesh.membership.by_site.keys() - {member}:
+        return
+    for author in set(authors) - {member}:
         told = mesh.told[member].get((author, schema, table))
         watermark = ZERO if told is None else told.hlc
         cursor = stream.cursor if author == mesh.own or stream.offer_cursor is None else stream.offer_cursor
         if stream.backfills:  # the member is waiting for events that it confirmed or skipped before
             watermark, cursor = ZERO, 0
-        if clock_ranges.any_between(mesh.tx, (author, schema, table), watermark, horizon, after_position=cursor):
-            return True
-    return False
+        first = clock_ranges.first_after(mesh.tx, (author, schema, table), watermark, after_position=cursor)
+        if first is not None:
+            yield first
 
 
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:

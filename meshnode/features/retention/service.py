@@ -30,7 +30,8 @@ class RetentionService:
         return HistoryRequest(table=table_text(schema, name), asked=asked)
 
     async def compact(self, table: str | None = None) -> RetentionReport:
-        return await maintenance.compact(self._runtime.storage, table)
+        states = self._mesh.peer_states
+        return await maintenance.compact(self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table)
 
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
         schema, name = parse_table(table)

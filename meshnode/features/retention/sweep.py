@@ -14,8 +14,9 @@ from typing import Final
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.features.clock.future_data import doubtful_above
+from meshnode.features.retention.needed_events import NeededByRow, NeededEvents
 from meshnode.limits import BATCH_EVENTS
-from meshnode.merge.covering_set import CoveringSet
+from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import outbound_stream, resend_queue
@@ -23,7 +24,6 @@ from meshnode.store.log import clock_bounds, event_log, removed_ranges, replay_b
 from meshnode.store.log.row_index import FIRST, RowIndex
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
-from meshnode.store.tables.affinity import acceptance
 
 SCAN_ROWS: Final = 4096  # log rows per transaction
 _NAME_BYTES: Final = 8
@@ -33,7 +33,7 @@ _NAME_BYTES: Final = 8
 class Row:
     """Facts about an event's row that a `Choice` can use."""
 
-    needed: bool  # a future state of the row may depend on this event
+    needed: bool  # a future state of the row, or restoring it after a delete, may depend on this event
     withheld: bool  # the row's values exist only in the log
 
 
@@ -44,18 +44,21 @@ Choice = Callable[[Event, Row], bool]
 class Sweep:
     """One pass over a table. Call `step` until it returns False, and always call `finish`."""
 
-    def __init__(self, context: Context, table_no: int, choice: Choice, why: str) -> None:
+    def __init__(
+        self, context: Context, table_no: int, choice: Choice, why: str, unconfirmed: Hlc | None = None
+    ) -> None:
         self.events = 0
         self.bytes = 0
         self._context = context
         self._table_no = table_no
         self._choice = choice
         self._why = why
+        self._unconfirmed = unconfirmed  # see `NeededByRow`
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
         self._place = FIRST
-        self._needed: dict[bytes, CoveringSet] = {}  # by key, for the rows at `_place`
+        self._needed: dict[bytes, NeededEvents] = {}  # by key, for the rows at `_place`
         self._doubtful: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation
 
@@ -102,6 +105,8 @@ class Sweep:
         chosen: dict[int, int] = {}  # position to size
         clocks: dict[int, tuple[bytes, Hlc]] = {}
         limit = doubtful_above(tx, self._context.env.wall_ms())
+        entry = self._context.tables.numbered(tx, self._table_no)
+        filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
         for place in places:
             data = event_log.read_at(tx, place.position)
             if place.row != self._place.row:
@@ -117,10 +122,11 @@ class Sweep:
                 self._doubtful = key
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
             if key not in withheld:
-                withheld = {key: _is_withheld(tx, self._table_no, key)}
+                state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
+                withheld = {key: reason is not None}
             if key not in self._needed:
-                self._needed[key] = CoveringSet(acceptance)
-            if self._choice(event, Row(self._needed[key].needs(event.columns), withheld[key])):
+                self._needed[key] = filters.of(key, state)
+            if self._choice(event, Row(self._needed[key].needs(event), withheld[key])):
                 chosen[place.position] = len(data)
                 clocks[place.position] = event.site, event.hlc
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
@@ -134,8 +140,3 @@ class Sweep:
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
-
-
-def _is_withheld(tx: Tx, table_no: int, key: bytes) -> bool:
-    found = row_states.load(tx, table_no, [key]).get(key)
-    return found is not None and found[1] is not None

@@ -32,15 +32,15 @@ def written_after(tx: Tx, site: bytes, after: Hlc) -> list[Written]:
     return [Written(schema, table, events, from_sql(first)) for schema, table, events, first in found]
 
 
-def any_between(tx: Tx, group: GroupName, after: Hlc, before: Hlc, *, after_position: int) -> bool:
-    """Return whether the log, past `after_position`, has an event of the group strictly between two clocks."""
+def first_after(tx: Tx, group: GroupName, after: Hlc, *, after_position: int) -> Hlc | None:
+    """Return the lowest clock above `after` among the group's events past `after_position`, or None."""
     site, schema, table = group
     found = tx.execute(
-        f"SELECT 1 {_AFTER} AND (l.physical, l.logical) < (?, ?) AND t.schema = ? AND t.name = ? AND l.position > ?"
-        " LIMIT 1",
-        (site, *map(to_sql, (*after, *before)), schema, table, after_position),
-    )
-    return found.fetchone() is not None
+        f"SELECT l.physical, l.logical {_AFTER} AND t.schema = ? AND t.name = ? AND l.position > ?"
+        " ORDER BY l.physical, l.logical LIMIT 1",
+        (site, *map(to_sql, after), schema, table, after_position),
+    ).fetchone()
+    return None if found is None else Hlc(*map(from_sql, found))
 
 
 def time_at(tx: Tx, position: int) -> int:

@@ -11,8 +11,9 @@ from support.attached import attached
 from support.nodes import PATIENCE_S
 from support.table_mesh import Devices, devices
 
-from meshnode import Config, Home, Node, NotFoundError
+from meshnode import Config, Home, Node, NotFoundError, UsageError
 from meshnode.control.server import ControlServer
+from meshnode.runtime.storage import wall_ms
 
 pytestmark = pytest.mark.slow
 
@@ -170,3 +171,54 @@ async def test_an_attached_app_hides_the_row_too(tmp_path: Path) -> None:
                 await app.table("notes", Note).patch("n", body="1 l")
             await app.table("notes", Note).upsert(Note("n", "Oat milk", "1 l"))
             assert await shown(app) == await shown(a) == [Note("n", "Oat milk", "1 l")]
+
+
+async def test_compaction_keeps_what_restoring_a_row_needs(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await start(mesh, "k", "l", "confirmed")
+        await a.table("notes", Note).delete("confirmed")
+        await a.table("notes", Note).patch("k", body="3 l")
+        await a.table("notes", Note).patch("k", body="2 l")
+        await mesh.sync()
+        await b.set_online(False)
+        for key in "kl":
+            await a.table("notes", Note).delete(key)
+            await b.table("notes", Note).patch(key, title="Oat milk")
+        assert (await a.compact()).events == 2  # the confirmed row and "3 l"
+        await mesh.sync()
+        for node in (a, b):
+            await node.compact()
+            await node.evict("notes", before_ms=wall_ms())
+            assert await shown(node) == []
+        await resolve(a, "k", prefer="b")
+        await resolve(b, "l", prefer="b")
+        await mesh.sync()
+        assert await shown(a) == await shown(b) == [Note(key, "Oat milk", "2 l") for key in "kl"]
+        assert (await a.compact()).events >= 4  # at least each row's insert and edit
+
+
+async def test_a_deleter_that_lost_the_row_leaves_restoring_it_to_the_editor(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await start(mesh, "n")
+        assert (await a.evict("notes", before_ms=wall_ms(), everything=True)).events == 1
+        await delete_then_edit(mesh, a, b, "n")
+        with pytest.raises(UsageError, match="resolve the conflict on the device that edited it"):
+            await resolve(a, "n", prefer="b")
+        await resolve(b, "n", prefer="b")
+        await mesh.sync()
+        assert await shown(a) == await shown(b) == [Note("n", "Oat milk", "2 l")]
+
+
+async def test_compaction_does_not_hide_a_reused_key_after_an_upgrade(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await start(mesh, "n")
+        await a.table("notes", Note).delete("n")
+        await mesh.sync()
+        await b.table("notes", Note).upsert(Note("n", "Tea", "green"))
+        notes = await b.table("notes", Pinnable).create(key="id")
+        await mesh.sync()
+        await notes.patch("n", title="Coffee", body="black")
+        await mesh.sync()
+        for node in (a, b):
+            await node.compact()
+            assert await shown(node) == [Note("n", "Coffee", "black")]
