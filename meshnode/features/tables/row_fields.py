@@ -74,8 +74,11 @@ def fields_of(python: Any) -> Iterator[Field]:
             default = _default(each.default, each.default_factory, msgspec.NODEFAULT)
             yield _field(python, each.name, each.encode_name, hints[each.name], default)
         return
+    pydantic_fields = getattr(python, "__pydantic_fields__", {})  # of a pydantic dataclass
     for entry in dataclasses.fields(python):
-        if entry.init:
+        if entry.init and entry.name in pydantic_fields:
+            yield _pydantic_field(python, entry.name, hints[entry.name], pydantic_fields[entry.name])
+        elif entry.init:
             default = _default(entry.default, entry.default_factory, dataclasses.MISSING)
             yield _field(python, entry.name, entry.name, hints[entry.name], default)
 
@@ -87,11 +90,14 @@ def _model_fields(model: Any) -> Iterator[Field]:
         )
     model.model_rebuild(raise_errors=False)  # resolves forward references
     for name, info in model.model_fields.items():
-        # A default that is computed from other fields has no value of its own.
-        has_default = not (info.is_required() or info.default_factory_takes_validated_data)
-        default = (lambda info=info: info.get_default(call_default_factory=True)) if has_default else None
-        field = _field(model, name, name, info.annotation, default)
-        yield replace(field, check=pydantic_models.constraint_check(info))
+        yield _pydantic_field(model, name, info.annotation, info)
+
+
+def _pydantic_field(python: type, name: str, hint: Any, info: Any) -> Field:
+    # A default that is computed from other fields has no value of its own.
+    has_default = not (info.is_required() or info.default_factory_takes_validated_data)
+    default = (lambda: info.get_default(call_default_factory=True)) if has_default else None
+    return replace(_field(python, name, name, hint, default), check=pydantic_models.constraint_check(info))
 
 
 def _default(value: Any, factory: Any, none: Any) -> Callable[[], Any] | None:

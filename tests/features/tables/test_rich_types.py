@@ -183,3 +183,16 @@ async def test_other_row_types_work_without_pydantic(node: LocalNode, monkeypatc
     entries = await node.table("entries", Entry).create(key="id")
     await entries.upsert(Entry(ONE, place=Place("home")))
     assert await entries.get(ONE) == Entry(ONE, place=Place("home"))
+
+
+async def test_a_pydantic_dataclass_has_the_defaults_of_its_fields(node: LocalNode) -> None:
+    @pydantic.dataclasses.dataclass
+    class Counter:
+        id: str
+        value: int = pydantic.Field(default=3, ge=0)
+
+    counters = await node.table("counters", Counter).create(key="id")
+    await node.put("counters", {"id": "a"}, {})
+    assert [row async for row in counters.rows({"value": 3})] == [Counter("a")]
+    with pytest.raises(RowError, match=r"column 'value' .* greater than or equal to 0"):
+        await counters.patch("a", value=-1)
