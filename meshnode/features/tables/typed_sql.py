@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final
 
@@ -123,6 +124,7 @@ def _compare_decimals(one: str, other: str) -> int:
     return (first > second) - (first < second)
 
 
+@lru_cache(maxsize=64)  # a sort compares one value with several others in a row
 def _decimal_order(text: str) -> tuple[bool, Any]:
     """Sort text that is not a number after all numbers, as SQLite does."""
     try:
