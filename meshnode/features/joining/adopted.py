@@ -7,17 +7,29 @@ They go through first contact, as with `adopt --existing merge`, which gives col
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from typing import Final
 
+from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.adoption.file.schema import suspected_references
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, row_states
 from meshnode.store.tables.adopted_files import Existing
-from meshnode.store.tables.definition import quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
+
+_RESOLVE: Final = "unresolved conflicts: resolve or acknowledge them first (`meshnode conflicts`)"
+_UPGRADE: Final = "changes that its file does not show yet: upgrade the application on this device, or release the file"
+_NOT_IN_FILE: Final = {
+    "SELECT DISTINCT table_no FROM meshnode_conflicts WHERE status = 'open'": _RESOLVE,
+    "SELECT DISTINCT table_no FROM meshnode_file_conflicts WHERE status = 'open'": _RESOLVE,
+    "SELECT DISTINCT table_no FROM meshnode_pending": _UPGRADE,
+    "SELECT DISTINCT table_no FROM meshnode_ignored": _UPGRADE,
+}
 
 
 def tables_with_ids(sessions: Sequence[Session]) -> set[int]:
@@ -32,35 +44,50 @@ def tables_with_ids(sessions: Sequence[Session]) -> set[int]:
     return found
 
 
-def check_no_open_conflicts(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
-    """Raise UsageError if one of these tables has a conflict, whose other side the file does not hold."""
-    sql = (
-        "SELECT table_no FROM meshnode_conflicts WHERE status = 'open'"
-        " UNION SELECT table_no FROM meshnode_file_conflicts WHERE status = 'open'"
-    )
-    for (number,) in tx.execute(sql).fetchall():
-        if number in table_nos:
-            raise UsageError(
-                f"the adopted table {context.tables.numbered(tx, number).text!r} has unresolved conflicts, which a "
-                "merge would discard: resolve or acknowledge them first (`meshnode conflicts`)"
-            )
+def check_files_complete(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
+    """Raise UsageError if the store has values for one of these tables that its file does not hold."""
+    for sql, problem in _NOT_IN_FILE.items():
+        for (number,) in tx.execute(sql).fetchall():
+            if number in table_nos:
+                name = plain_name(context.tables.numbered(tx, number).text)
+                raise UsageError(f"cannot merge, because the adopted table {name!r} has {problem}")
 
 
 def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
     """Empty these tables in the store, and have their files matched with the new mesh once it has been received."""
-    check_no_open_conflicts(context, tx, table_nos)
+    check_files_complete(context, tx, table_nos)
     for file in adopted_files.read_all(tx):
         numbers = [number for number in bindings.read_bindings(tx, file.no) if number in table_nos]
         for number in numbers:
             bindings.clear_base(tx, number)
             bindings.set_scan(tx, file.no, Scan.MATCH, only=number)
-            tx.execute(f"DELETE FROM main.{quote(context.tables.numbered(tx, number).text)}")  # noqa: S608
-            for name in ("log", "rows", "pending", "conflicts", "file_conflicts"):
-                tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608
+            _empty_table(context, tx, number)
         if numbers:
             state = file.state
             state.existing, state.awaits_peer, state.modified_ms = Existing.MERGE, True, context.env.wall_ms()
             adopted_files.save_state(tx, file.no, state)
+
+
+def _empty_table(context: Context, tx: Tx, number: int) -> None:
+    """Remove all but the tombstones that have a token, and so cannot delete an unrelated row of the other mesh."""
+    entry = context.tables.numbered(tx, number)
+    table, after = context.destination(tx, entry), b""
+    while page := row_states.page(tx, number, after, ROWS_LOOKED_AT):
+        after = page[-1][0]
+        dropped = [key for key, state, _ in page if state.exists or not _is_unique_delete(tx, table, key)]
+        row_states.remove(tx, number, dropped)
+    tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
+    for name in ("log", "pending", "conflicts", "file_conflicts"):
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608
+
+
+def _is_unique_delete(tx: Tx, table: ReplicatedTable | None, key_bytes: bytes) -> bool:
+    """Return whether a deleted key has a token, and no row has taken its id since."""
+    key = table and table.has_token and key_values(table, key_bytes)
+    if not table or not key or not key[1]:
+        return False
+    sql = f"SELECT 1 FROM {table.quoted} WHERE {quote(table.key[0].name)} = ?"  # noqa: S608
+    return tx.execute(sql, key[:1]).fetchone() is None
 
 
 def _children(session: Session, parent: BoundTable) -> set[str]:

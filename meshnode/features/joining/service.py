@@ -14,7 +14,7 @@ import msgspec
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.joining import adopted
+from meshnode.features.joining import adopted, deleted_rows
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -149,7 +149,8 @@ class JoinService:
         for path, problem in problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
         rematched = adopted.tables_with_ids(self._adoption.sessions)
-        await storage.transact(lambda context, tx: adopted.check_no_open_conflicts(context, tx, rematched))
+        await storage.transact(lambda context, tx: adopted.check_files_complete(context, tx, rematched))
+        await storage.transact(deleted_rows.check_restorable)
 
     async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str) -> str:
         from meshnode.features.joining.merge import merge_home  # loads the backup code

@@ -10,7 +10,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import MembershipError
-from meshnode.features.joining import adopted, resign, winners
+from meshnode.features.joining import adopted, deleted_rows, resign, winners
 from meshnode.model.hlc import ZERO
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
@@ -54,6 +54,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     brings_rows = has_rows(tx)
     adopted.start_over(context, tx, rematched)
     _keep_conflict_values(context, tx)
+    deleted_rows.restore_incomplete(context, tx)
     reporter.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
     total, schema = winners.collect(context, tx, reporter.advance), resign.own_schema(context, tx)
     _forget_mesh(context, tx)
@@ -70,12 +71,16 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
 
 
 def _keep_conflict_values(context: Context, tx: Tx) -> None:
-    """Copy the large values of conflicts out of the log, so that the conflicts can still be resolved."""
-    for conflict in [each for each in conflict_store.read_all(tx) if each.watched]:
+    """Copy large values and deleted rows from the log into their conflicts, so that those can still be resolved."""
+    conflicts = [each for each in conflict_store.read_all(tx) if each.watched]
+    deleted = deleted_rows.cells_before_delete(context, tx, conflicts)
+    for conflict in conflicts:
         for column, side in (("our_value", conflict.ours), ("their_value", conflict.theirs)):
-            if not side.kept and (found := lookup_side(tx, context.sites, side, conflict.column)).kept:
+            found = lookup_side(tx, context.sites, side, conflict.column)
+            value = {**deleted.get(conflict.id, {}), **found.value} if isinstance(found.value, dict) else found.value
+            if found.kept:
                 sql = f"UPDATE meshnode_conflicts SET {column} = ? WHERE id = ?"  # noqa: S608  # constant SQL
-                tx.execute(sql, (cbor.encode(found.value), conflict.id))
+                tx.execute(sql, (cbor.encode(value), conflict.id))
 
 
 def _forget_mesh(context: Context, tx: Tx) -> None:

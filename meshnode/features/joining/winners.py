@@ -116,6 +116,8 @@ class _TableWinners:
                 continue
             columns = self._evicted(key_bytes, state, rank) if position is None else self._logged(position)
             if columns is None:
+                if state.exists and rank != state.tombstone and log_state == event_log.APPLIED:
+                    continue  # `restore_incomplete` undid this delete
                 deleted = True
                 yield Winner(rank, self._no, key_bytes, None, log_state)
                 continue

@@ -61,6 +61,49 @@ async def test_rows_with_the_same_id_stay_apart(tmp_path: Path) -> None:
         assert [each.body.version and each.body.version.number for each in versions] == [3, 3]
 
 
+async def test_a_row_deleted_from_one_copy_of_a_file_stays_deleted(tmp_path: Path) -> None:
+    files = tmp_path / "a.db", tmp_path / "b.db"
+    async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
+        for node, file in zip((a, b), files, strict=True):
+            run(file, SCHEMA + "INSERT INTO albums (title) VALUES ('kept'), ('deleted')")
+            await node.adopt_file(file)
+        await asyncio.sleep(0.003)
+        run(files[1], "DELETE FROM albums WHERE title = 'deleted'")
+
+        await b.join(await invite(a))
+
+        await synced(b, a, b)
+        for file in files:
+            assert select(file, "SELECT * FROM albums") == [(1, "kept")]
+
+
+async def test_rows_that_wait_for_a_migration_stop_the_merge(tmp_path: Path) -> None:
+    files = tmp_path / "b.db", tmp_path / "c.db"
+    async with (
+        separate(tmp_path / "a") as a,
+        separate(tmp_path / "b") as b,
+        separate(tmp_path / "c", invite=await invite(b)) as c,
+    ):
+        for node, file in zip((b, c), files, strict=True):
+            run(file, SCHEMA + album("old"))
+            await node.adopt_file(file)
+            await synced(b, c)
+        migration = "ALTER TABLE albums ADD COLUMN year; PRAGMA user_version = 4;"
+        run(files[1], migration)
+        await synced(c, b)
+        run(files[1], "UPDATE albums SET year = 1999")
+        await synced(c, b)
+        text = await invite(a)
+
+        with pytest.raises(UsageError, match=r"'albums'.*does not show yet"):
+            await b.join(text, leave_members=True)
+
+        run(files[0], migration)
+        await b.join(text, leave_members=True)
+        await synced(b, a)
+        assert [row.columns for row in await a.rows("albums")] == [{"title": "old", "year": 1999}]
+
+
 async def test_a_missing_file_stops_the_merge(tmp_path: Path) -> None:
     file = tmp_path / "b.db"
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
