@@ -28,6 +28,11 @@ def backup_path(home: Home, now_ms: int) -> Path:
     return _folder(home) / f"{stamp}.backup"
 
 
+def set_aside(home: Home) -> list[Path]:
+    """Return the backups and former recovery keys that merges left in the home."""
+    return sorted((home.path / BACKUPS).glob("*"))
+
+
 def begin_merge(home: Home, old_mesh_id: bytes) -> None:
     """Record that the database is about to switch. The manifest is written again when the database is next opened."""
     write_private(home.path / _MARKER, old_mesh_id)

@@ -27,6 +27,8 @@ async def test_a_stopped_home_needs_merge_only_if_it_has_rows(tmp_path: Path) ->
         merged = await meshnode("join", text, "--yes", "--merge", "--name", "lap", home=tmp_path / "b")
         assert f"backed up in {tmp_path / 'b' / 'before-merge'}" in merged.out, merged.err
         assert (await meshnode("status", "--output", "json", home=tmp_path / "b")).json["name"] == "lap"
+        protected = await meshnode("identity", "protect", "--passphrase-fd", "0", home=tmp_path / "b", stdin=b"pass\n")
+        assert (protected.code, ".backup" in protected.err, "recovery-" in protected.err) == (0, True, True)
         empty = await meshnode("join", await invite(a), "--yes", "--output", "json", home=tmp_path / "empty")
         assert (empty.json["inviter_name"], empty.json["backup"]) == ("a", "")
         assert {each.name for each in await a.members()} == {"a", "lap", "empty"}

@@ -22,7 +22,7 @@ from meshnode.cli import connect
 from meshnode.cli.commands.device.backup import adopted_lines, warn_left_out
 from meshnode.cli.commands.start.join import check_timeout, invite_text
 from meshnode.cli.global_options import add_global_options
-from meshnode.cli.output import print_progress, print_result, printable
+from meshnode.cli.output import print_note, print_progress, print_result, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
 
 Action = Callable[[argparse.Namespace], Coroutine[Any, Any, tuple[Any, str]]]
@@ -85,6 +85,7 @@ def run(options: argparse.Namespace) -> int:
 
 async def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
     from meshnode.features.identity.key_encryption import protect
+    from meshnode.features.joining.home_files import set_aside
     from meshnode.home.key_file import is_protected
 
     async with connect.lock_stopped_home(options, "identity protect") as home:
@@ -94,6 +95,8 @@ async def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
         home.site_key()  # ask for the current passphrase before the new one
         passphrase = new_passphrase() if number is None else read_descriptor(number, flag)
         keys = protect(home, passphrase, keyring=options.keyring)
+        if copies := ", ".join(map(str, set_aside(home))):
+            print_note(printable(f"Warning: keys from before a merge are unchanged. Move or delete: {copies}"))
     kept = ", stored in the system keyring" if keys.keyring else ""
     return keys, f"Protected with a passphrase{kept}: {', '.join(keys.files)}."
 
