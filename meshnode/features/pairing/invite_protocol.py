@@ -176,7 +176,7 @@ REFUSED = {
     CloseCode.NOT_AUTHENTICATED: "the inviter refused: the invite is used, expired or not for this mesh; "
     "make a new one there with `meshnode invite`",
     CloseCode.RETIRED: "this device was retired from the mesh and cannot rejoin with its old key: "
-    "start with a new home folder",
+    "start with a new home folder, or keep its rows by running `meshnode identity renew` in its current mesh first",
 }
 """The joiner's error message for each close code. The inviter reveals no more than the code."""
 DECLINED_MESSAGE = (

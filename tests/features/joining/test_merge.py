@@ -15,6 +15,7 @@ import meshnode
 from meshnode import BlockingNode, Node
 from meshnode.control.server import ControlServer
 from meshnode.errors import BusyError, ClosedError, InviteError, MembershipError, PairingError, UsageError
+from meshnode.features.identity.renewal import renew
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.database_file import is_encrypted
 from meshnode.home.directory import Home
@@ -222,6 +223,8 @@ async def test_a_refused_pairing_changes_nothing(tmp_path: Path) -> None:
                 await b.join(bad)
         with pytest.raises(UsageError, match="--merge"):
             await b.join(text, merge=False)
+        with pytest.raises(UsageError, match="join --merge"):
+            await renew(b.home, text)
         assert (sorted(b.home.path.iterdir()), (await b.status()).mesh_tag) == (files, tag)
 
         await a.vouch(b.home.site_key().public_key.hex(), name="b")
