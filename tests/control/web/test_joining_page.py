@@ -1,0 +1,42 @@
+"""Joining another mesh from the Members page, in a real browser."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, expect
+from support.dashboard import Served, overflows, violations, visiting
+from support.separate import invite, separate, synced, titles, write
+
+
+def test_a_device_merges_into_another_mesh(browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.DEBUG)
+    desk, lap = separate(tmp_path / "desk"), separate(tmp_path / "lap")
+    with Served(desk) as other, Served(lap) as served, visiting(browser, served) as (page, watch):
+        other.do(write(desk, from_desk="desk"))
+        served.do(write(lap, from_lap="lap"))
+        served.do(lap.vouch("7a" * 32, name="<b>phone</b>"))
+        text = other.do(invite(desk))
+        page.goto(f"{served.origin}/members")
+        card = page.get_by_role("region", name="Join another mesh")
+        expect(card).to_contain_text("<b>phone</b>")
+        assert (violations(page), overflows(page)) == ([], False)
+
+        watch.expects_loss = True  # the browser logs the refused request
+        card.get_by_label("Invite").fill(text[:-5])
+        card.get_by_label("Leave the other members behind").check()
+        card.get_by_role("button", name="Join and merge").click()
+        expect(page.get_by_text("mistyped")).to_be_visible()
+
+        card.get_by_label("Invite").fill(text)
+        card.get_by_label("Leave the other members behind").check()
+        card.get_by_role("button", name="Join and merge").click()
+        expect(page.get_by_text("is now a member of mesh")).to_be_visible(timeout=20_000)
+        expect(page.locator(f"#member-{other.do(desk.status()).site}")).to_be_visible()
+        expect(page.locator("tbody tr", has_text="phone")).to_have_count(0)
+
+        served.do(synced(lap))
+        assert other.do(titles(desk)) == served.do(titles(lap)) == {"from_desk": "desk", "from_lap": "lap"}
+        assert text not in page.content() + page.url + caplog.text
