@@ -15,6 +15,7 @@ from meshnode.errors import (
     InviteError,
     MeshError,
     NotFoundError,
+    PairingError,
     ProtocolError,
     TransportError,
     UsageError,
@@ -24,6 +25,7 @@ STATUSES: Final[Mapping[type[MeshError], int]] = {
     NotFoundError: 404,
     UsageError: 400,
     InviteError: 400,
+    PairingError: 400,
     BundleError: 400,
     IdentityError: 400,  # a key file that the request names
     BusyError: 409,
