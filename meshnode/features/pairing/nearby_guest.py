@@ -91,7 +91,7 @@ class Nearby:
             if found and (found[0].site.hex().startswith(named) or (settled and now >= settled)):
                 return found[0]
             settled = (settled or now + SETTLE_S) if found else 0.0
-            if now >= end and not found:
+            if not found and (now >= end or self._off):
                 raise PairingError(self._not_found_message(named))
             await ChangeNotifier.wait(change, max(0.0, (settled or end) - now))
 
