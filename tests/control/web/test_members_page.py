@@ -240,7 +240,7 @@ def test_non_authority_sees_an_explanation_instead_of_forms(browser: Browser) ->
             "This device is a reader. Only authorities can add or retire devices and set roles. Manage members on lap."
         )
         expect(page.get_by_text(why)).to_have_count(2)
-        assert page.locator("main form").count() == 0
+        assert [each.get_attribute("action") for each in page.locator("main form").all()] == ["/members/join"]
 
 
 def test_hostile_names_are_escaped(browser: Browser) -> None:
