@@ -59,7 +59,15 @@ if TYPE_CHECKING:
     from meshnode.api.views.events import EventPage, EventQuery, EventView
     from meshnode.api.views.members import LeaveView, MemberView, RecordView
     from meshnode.api.views.metrics import MetricView, Sample
-    from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, JoinView, NearbyView, OpenInviteView
+    from meshnode.api.views.pairing import (
+        CandidateView,
+        InvitedView,
+        InviteView,
+        JoinStatus,
+        JoinView,
+        NearbyView,
+        OpenInviteView,
+    )
     from meshnode.api.views.reconcile import (
         ComparedEvent,
         ComparedRowView,
@@ -78,7 +86,6 @@ if TYPE_CHECKING:
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
     from meshnode.control.attached.app import Attached, attach
-    from meshnode.control.attached.blocking import BlockingAttached
     from meshnode.errors import (
         BackupError,
         BehindError,
@@ -109,11 +116,13 @@ if TYPE_CHECKING:
     from meshnode.features.tables.table import Table
     from meshnode.features.tables.transaction import Transaction, WritableTable
     from meshnode.features.tables.where import Where
+    from meshnode.home.app_home import app_home
     from meshnode.home.config import Config
     from meshnode.home.database_file import open_database
     from meshnode.home.directory import Home
     from meshnode.model.policy import TableClass
     from meshnode.node.blocking import BlockingNode
+    from meshnode.node.blocking_attached import BlockingAttached
     from meshnode.node.blocking_table import BlockingTable
     from meshnode.node.callbacks import CallQueue, Subscription
     from meshnode.node.node import Node
@@ -183,6 +192,7 @@ __all__ = [
     "InviteError",
     "InviteView",
     "InvitedView",
+    "JoinStatus",
     "JoinView",
     "LaggingView",
     "LeaveView",
@@ -241,6 +251,7 @@ __all__ = [
     "WaitResult",
     "Where",
     "WritableTable",
+    "app_home",
     "attach",
     "backup",
     "join",
@@ -257,7 +268,7 @@ _MODULES = {
         "RegistrationError RowError StoreError TransportError UsageError"
     ),
     "control.attached.app": "Attached attach",
-    "control.attached.blocking": "BlockingAttached",
+    "node.blocking_attached": "BlockingAttached",
     "model.policy": "TableClass",
     "features.backup.backup": "backup",
     "api.views.adoption": "AdoptedView ReleasedView",
@@ -267,6 +278,7 @@ _MODULES = {
     "api.views.bundles": "ExportView IntakeView",
     "node.callbacks": "CallQueue Subscription",
     "features.tables.change": "Change",
+    "home.app_home": "app_home",
     "home.config": "Config",
     "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
     "api.views.conflicts": "ConflictReceipt ConflictView SideView",
@@ -283,7 +295,7 @@ _MODULES = {
     "api.views.metrics": "MetricView Sample",
     "node.node": "Node",
     "node.open_options": "Settings",
-    "api.views.pairing": "CandidateView InviteView InvitedView JoinView NearbyView OpenInviteView",
+    "api.views.pairing": "CandidateView InviteView InvitedView JoinStatus JoinView NearbyView OpenInviteView",
     "features.backup.restore": "restore",
     "features.tables.table": "Table",
     "node.threaded": "BlockingIterator",

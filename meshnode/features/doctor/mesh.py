@@ -97,11 +97,14 @@ class LinkFacts:
     members: tuple[Reachability, ...] = ()
     peers: tuple[Reachability, ...] = ()  # addresses from the `peers` setting
     retired: bool = False  # this device is retired
+    reachable: bool = True  # False if the node runs in an application without a control socket
 
 
 async def probe_links(context: DiagnosticContext) -> LinkFacts:
     """Read each peer's connection and dial state."""
     status = await context.status()
+    if not status.reachable:
+        return LinkFacts(True, reachable=False)
     if not context.running:
         others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
         return LinkFacts(False, members=tuple(others))
@@ -122,6 +125,8 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
 
 def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     """Report each unreachable peer with the dialer's reason."""
+    if not facts.reachable:
+        return passed("links", "not checked, because the node runs in an application without a control socket")
     if not facts.running:
         return passed("links", f"the node is not running; not connecting to {pluralize(len(facts.members), 'peer')}")
     if not facts.online:
