@@ -22,6 +22,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.model.event import split_event_untrusted
 from meshnode.model.site import SiteKey
 from meshnode.store.sqlite.database import Database
+from meshnode.util.disk_sync import sync_to_disk
 
 _EVENTS = 2 * BATCH_EVENTS
 _PAGE = 4096
@@ -128,6 +129,6 @@ def _fsync_ms(path: Path, seconds: float) -> float:
         while len(taken) < 3 or time.perf_counter() < end:
             file.write(bytes(_PAGE))
             begun = time.perf_counter()
-            os.fsync(file.fileno())
+            sync_to_disk(file.fileno())
             taken.append((time.perf_counter() - begun) * 1000)
     return median(taken)

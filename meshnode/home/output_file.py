@@ -9,6 +9,7 @@ from pathlib import Path
 from meshnode.errors import UsageError, reason_of
 from meshnode.home.database_file import adopted_paths
 from meshnode.home.directory import Home
+from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_guard import SUFFIXES, is_open_database
 from meshnode.util.private_files import sync_folder
 from meshnode.util.temp_files import TempFile
@@ -45,7 +46,7 @@ class OutputFile:
         file = self._temporary.file
         try:
             file.flush()
-            os.fsync(file.fileno())
+            sync_to_disk(file.fileno())
             if os.name != "posix":
                 file.close()  # on POSIX its lock keeps it from being removed as abandoned
             verify(self._temporary.path)

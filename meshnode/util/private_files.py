@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, reason_of
+from meshnode.util.disk_sync import sync_to_disk
 
 _OTHERS = 0o077  # permission bits for group and others
 
@@ -27,7 +28,7 @@ def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_to_disk(file.fileno())
         ready()
         temporary.replace(path)
         sync_folder(path.parent)
@@ -94,6 +95,6 @@ def sync_folder(folder: Path) -> None:
         return  # Windows cannot open a folder, and journals its entries
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_to_disk(descriptor)
     finally:
         os.close(descriptor)

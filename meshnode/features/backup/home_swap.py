@@ -24,6 +24,7 @@ from meshnode.home.lock import busy_text, try_lock
 from meshnode.home.output_file import database_files, state_files
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.store.tables import adopted_files
+from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_locks import is_locked
 from meshnode.util.private_files import sync_folder
 
@@ -81,7 +82,7 @@ def _move_near(source: Path, target: Path, folders: ExitStack) -> Path:
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     moved = Path(shutil.move(source, folders.enter_context(scratch_folder(target.parent))))
     with moved.open("r+b") as file:
-        os.fsync(file.fileno())
+        sync_to_disk(file.fileno())
     return moved
 
 

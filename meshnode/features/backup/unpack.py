@@ -38,6 +38,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import migrate
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.private_files import sync_folder, write_private
 
 NOT_IN_ARCHIVE: Final = "it could not be copied when this file was written"
@@ -108,7 +109,7 @@ def _write_database(path: Path, chunks: Iterator[bytes]) -> None:
         with path.open("wb") as file:
             file.writelines(chunks)
             file.flush()
-            os.fsync(file.fileno())
+            sync_to_disk(file.fileno())
     except OSError as error:
         raise StoreError(f"cannot write the database {path}: {error.strerror}") from error
 

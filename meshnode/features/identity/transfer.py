@@ -29,6 +29,7 @@ from meshnode.home.output_file import check_output_path
 from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
+from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.private_files import open_file, sync_folder
 
 
@@ -132,5 +133,5 @@ def _write(temporary: Path, chunks: Iterator[bytes]) -> None:
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.writelines(chunks)
         file.flush()
-        os.fsync(file.fileno())
+        sync_to_disk(file.fileno())
     sync_folder(temporary.parent)  # after a crash, the temporary file's presence shows that the device did not move

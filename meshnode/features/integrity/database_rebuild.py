@@ -30,6 +30,7 @@ from meshnode.runtime.storage import environment
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Database
 from meshnode.store.tables.manifest import Manifest
+from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.private_files import sync_folder
 
 _SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
@@ -181,7 +182,7 @@ def _copy(source: BinaryIO, path: Path) -> None:
                 block = bytes(_BLOCK_BYTES)
             target.write(block)
         target.flush()
-        os.fsync(target.fileno())
+        sync_to_disk(target.fileno())
 
 
 def _reading(path: Path) -> BinaryIO:
