@@ -136,8 +136,13 @@ async def fork(
     stdout: int = PIPE,
     stderr: int = PIPE,
     code: str | None = None,
-) -> Running:
+) -> Running | asyncio.subprocess.Process:
     """Start `meshnode ARGUMENTS`, or `code` if given. Each stream is PIPE, DEVNULL or a file descriptor."""
+    if not hasattr(os, "fork"):
+        program = ("-m", "meshnode") if code is None else ("-c", code)
+        return await asyncio.create_subprocess_exec(
+            sys.executable, *program, *arguments, stdin=stdin, stdout=stdout, stderr=stderr, env=environment
+        )
     ends = [_ends(kind, reads=reads) for kind, reads in ((stdin, True), (stdout, False), (stderr, False))]
     theirs = [end for end, _, _ in ends]
     request = {
