@@ -24,6 +24,7 @@ from meshnode.control.routes import OPEN_DASHBOARD, PING
 from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import write_private
 
 ANSWER_S = 2.0  # timeout for probing an existing server
@@ -105,7 +106,7 @@ def _unix_listener(path: Path) -> socket.socket:
         listener.bind(str(temporary))
         temporary.chmod(0o600)
         listener.listen(BACKLOG)
-        temporary.replace(path)
+        replace_file(temporary, path)
     except OSError as error:
         listener.close()
         temporary.unlink(missing_ok=True)

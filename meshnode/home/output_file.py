@@ -11,6 +11,7 @@ from meshnode.home.database_file import adopted_paths
 from meshnode.home.directory import Home
 from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_guard import SUFFIXES, is_open_database
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 from meshnode.util.temp_files import TempFile
 
@@ -62,14 +63,14 @@ class OutputFile:
     def _rename(self) -> None:
         temporary = self._temporary.path
         if self._force:
-            temporary.replace(self.path)
+            replace_file(temporary, self.path)
             return
         try:
             os.link(temporary, self.path)  # unlike a rename, this never overwrites
         except OSError:  # FAT has no hard links
             if os.path.lexists(self.path):
                 raise _exists(self.path) from None
-            temporary.replace(self.path)
+            replace_file(temporary, self.path)
 
     def _failed(self, error: OSError) -> UsageError:
         return UsageError(f"cannot write {self.path}: {reason_of(error)}")

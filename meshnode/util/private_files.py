@@ -12,6 +12,7 @@ from typing import BinaryIO
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, reason_of
 from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_replace import replace_file
 
 _OTHERS = 0o077  # permission bits for group and others
 
@@ -30,7 +31,7 @@ def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda
             file.flush()
             sync_to_disk(file.fileno())
         ready()
-        temporary.replace(path)
+        replace_file(temporary, path)
         sync_folder(path.parent)
     except BaseException as error:
         with suppress(OSError):

@@ -26,6 +26,7 @@ from meshnode.home.temp_folders import scratch_folder
 from meshnode.store.tables import adopted_files
 from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_locks import is_locked
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 
 
@@ -96,15 +97,15 @@ def _move_aside(paths: Sequence[Path], incarnation: Path, undo: ExitStack) -> di
         target = kept[path.parent] / path.name
         if path == incarnation:  # stays until the new one replaces it
             shutil.copy(path, target)
-            undo.callback(target.replace, path)
+            undo.callback(replace_file, target, path)
         else:
             _rename(path, target, undo)
     return kept
 
 
 def _rename(source: Path, target: Path, undo: ExitStack) -> None:
-    source.replace(target)
-    undo.callback(target.rename, source)
+    replace_file(source, target)
+    undo.callback(replace_file, target, source)
     sync_folder(target.parent)
     sync_folder(source.parent)
 

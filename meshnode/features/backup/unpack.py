@@ -39,6 +39,7 @@ from meshnode.store.sqlite.migrations import migrate
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder, write_private
 
 NOT_IN_ARCHIVE: Final = "it could not be copied when this file was written"
@@ -96,7 +97,7 @@ def _name_adopted_files(home: Home, tx: Tx, *, in_place: bool) -> None:
         if part.exists():
             for folder in (path.parent.parent, path.parent):
                 folder.mkdir(mode=0o700, exist_ok=True)
-            part.replace(path)
+            replace_file(part, path)
             for folder in (path.parent, path.parent.parent):
                 sync_folder(folder)
             if in_place:
@@ -150,7 +151,7 @@ def _check_nothing_adopted(store: DatabaseFile) -> None:
 
 def _encrypt(home: Home, key: SiteKey) -> None:
     path, plain = home.database_path, home.path / f"{COPY}{os.getpid()}"
-    path.rename(plain)
+    replace_file(path, plain)
     file = encrypted_file(path, key)
     assert file.key is not None
     create_private(path)

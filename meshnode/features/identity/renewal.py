@@ -26,6 +26,7 @@ from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import adopted_files
+from meshnode.util.file_replace import replace_file
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.invite_join import ProgressCallback
@@ -77,7 +78,7 @@ def finish_renewal(home: Home) -> None:
                 database.rekey(key.database_key())
         home.write_incarnation(_read(home, meta.INCARNATION))
         clear_move_marker(home)
-        home.renewed_key_path.replace(home.site_key_path)
+        replace_file(home.renewed_key_path, home.site_key_path)
 
 
 def _read(home: Home, name: str) -> bytes:

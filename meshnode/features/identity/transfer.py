@@ -30,6 +30,7 @@ from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import open_file, sync_folder
 
 
@@ -114,7 +115,7 @@ def _rename(home: Home, temporary: Path, file: Path) -> None:
             home,
             MoveMarker(file=str(file), draft=str(temporary), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}"),
         )
-        temporary.rename(file)
+        replace_file(temporary, file)
     except BaseException:
         if not file.exists():
             clear_move_marker(home)

@@ -31,6 +31,7 @@ from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Database
 from meshnode.store.tables.manifest import Manifest
 from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 
 _SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
@@ -117,7 +118,7 @@ def rescue_unlinked(database: Database) -> bool:
         return False
     with database.snapshot() as tx:
         tx.execute("PRAGMA query_only = ON")  # the copy would not have a later write
-    copy.replace(_sibling(database.path, ".rescued"))
+    replace_file(copy, _sibling(database.path, ".rescued"))
     sync_folder(copy.parent)
     return True
 
@@ -125,7 +126,7 @@ def rescue_unlinked(database: Database) -> bool:
 def relink(path: Path) -> None:
     """Move the copy that `rescue_unlinked` made into place."""
     _remove(path)
-    _sibling(path, ".rescued").replace(path)
+    replace_file(_sibling(path, ".rescued"), path)
     sync_folder(path.parent)
 
 
@@ -197,7 +198,7 @@ def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> Sal
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
         try:
             report = fill(pages, draft)
-            draft.replace(ready)
+            replace_file(draft, ready)
         finally:
             _remove(draft)
     return report
@@ -237,5 +238,5 @@ def _install(old: BinaryIO | None, path: Path) -> None:
     if old is not None and not old.closed and not os.fstat(old.fileno()).st_nlink:
         old.seek(0)
         old.write(bytes(_BLOCK_BYTES))  # a program waiting for the lock must fail, not write to the unlinked file
-    ready.replace(path)
+    replace_file(ready, path)
     sync_folder(path.parent)
