@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from meshnode.home.directory import Home
+from meshnode.home.lock import is_free
 
 _UNIX_PATH_BYTES = 103  # the shortest known sun_path (macOS), without its NUL
 _SUFFIX_BYTES = 12  # room for the ".PID" suffix of the socket's temporary name
@@ -33,6 +34,8 @@ def control_address(home: Home) -> ControlAddress | None:
     """Return the control address recorded in a home, or None if there is none."""
     if unix_socket_usable(home.socket_path):
         return ControlAddress(path=home.socket_path) if home.socket_path.exists() else None
+    if not os.path.exists(home.token_path) or is_free(home.lock_path):
+        return None  # a killed node leaves its token, and another program may have the port now
     try:
         with home.token_path.open("rb") as file:
             raw = json.loads(file.read(_TOKEN_FILE_BYTES))

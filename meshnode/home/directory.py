@@ -19,6 +19,7 @@ from meshnode.home.config_file import change_settings, load_config
 from meshnode.home.config_toml import config_text
 from meshnode.home.default_path import DATABASE
 from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
+from meshnode.home.lock import TOKEN_FILE
 from meshnode.home.passphrase import Passphrase
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.limits import DEFAULT_PORT
@@ -139,7 +140,7 @@ class Home:
     @property
     def token_path(self) -> Path:
         """The file with a running node's control port and token, on systems without Unix sockets."""
-        return self.path / "control.token"
+        return self.path / TOKEN_FILE
 
     @property
     def lock_path(self) -> Path:

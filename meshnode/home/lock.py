@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -15,9 +16,15 @@ import msgspec
 
 from meshnode.errors import BusyError, ConfigError, reason_of
 
+if sys.platform == "win32":
+    import msvcrt
+else:
+    import fcntl
+
 LOCK_WAIT_S = 10.0
 LOCK_POLL_S = 0.05  # an event loop cannot wait on flock
 EMBEDDED = "an embedded Node"  # the holder's command, for a node in an application
+TOKEN_FILE = "control.token"  # noqa: S105 - beside the lock, and valid only while its writer holds the lock
 _EMBEDDED_WAIT_S = 0.25  # lets a new holder replace the record that a killed one left
 _LOCKS = Path("/proc/locks")
 _HOLDER_BYTES = 4096  # read limit for the lock file
@@ -57,7 +64,7 @@ class HomeLock:
         """Release the lock. The file stays, because removing it would let two processes lock different files."""
         if self._descriptor is not None:
             os.ftruncate(self._descriptor, 0)
-            os.close(self._descriptor)
+            _unlock_and_close(self._descriptor)
             self._descriptor = None
 
     def __enter__(self) -> HomeLock:
@@ -78,11 +85,28 @@ def try_lock(path: Path, command: str, *, control: bool = False) -> HomeLock | N
     except OSError:
         os.close(descriptor)
         return None
+    with suppress(OSError):
+        path.with_name(TOKEN_FILE).unlink()  # left by a killed holder, whose port another program may have now
     holder = Holder(pid=os.getpid(), verb=command, since_ms=time.time_ns() // 1_000_000, control=control)
     with suppress(OSError):  # on a full disk the lock still works, without naming its holder
         os.ftruncate(descriptor, 0)
         os.write(descriptor, msgspec.json.encode(holder))
     return HomeLock(descriptor)
+
+
+def is_free(path: Path) -> bool:
+    """Return whether the lock file exists and nobody holds it. The test holds the lock for a moment."""
+    try:
+        descriptor = os.open(path, os.O_RDWR)
+    except OSError:
+        return False
+    try:
+        _lock_descriptor(descriptor)
+    except OSError:
+        os.close(descriptor)
+        return False
+    _unlock_and_close(descriptor)
+    return True
 
 
 def holder_of(path: Path) -> Holder | None:
@@ -95,10 +119,12 @@ def holder_of(path: Path) -> Holder | None:
 
 
 def live_holder(path: Path) -> Holder | None:
-    """Return the holder if it is alive. Taking the lock to test it could block a starting node."""
+    """Return the holder if it is alive. Only on Windows does this touch the lock."""
     holder = holder_of(path)
-    if holder is None or holder.pid <= 0 or os.name != "posix":
+    if holder is None or holder.pid <= 0:
         return None
+    if sys.platform == "win32":
+        return None if is_free(path) else holder
     try:
         locks = _LOCKS.read_text(encoding="ascii").splitlines()
         return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
@@ -186,13 +212,17 @@ def unreachable_text(path: Path, holder: Holder) -> str:
 
 def _lock_descriptor(descriptor: int) -> None:
     """Lock or raise OSError at once."""
-    if os.name == "posix":
-        import fcntl  # absent on Windows
-
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    else:
-        import msvcrt  # present on Windows only
-
+    if sys.platform == "win32":
         os.lseek(descriptor, _WINDOWS_OFFSET, os.SEEK_SET)
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)  # type: ignore[attr-defined]
+        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
         os.lseek(descriptor, 0, os.SEEK_SET)
+    else:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def _unlock_and_close(descriptor: int) -> None:
+    if sys.platform == "win32":  # Windows may take its time to release the locks of a closed file
+        with suppress(OSError):
+            os.lseek(descriptor, _WINDOWS_OFFSET, os.SEEK_SET)
+            msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+    os.close(descriptor)
