@@ -5,6 +5,9 @@ from __future__ import annotations
 import json
 import os
 import socket
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -32,8 +35,29 @@ def unix_socket_usable(path: Path) -> bool:
 
 def control_address(home: Home) -> ControlAddress | None:
     """Return the control address recorded in a home, or None if there is none."""
-    if unix_socket_usable(home.socket_path):
-        return ControlAddress(path=home.socket_path) if home.socket_path.exists() else None
+    # The node may have been started under another path to this home, so either kind can be in use.
+    if sys.platform != "win32" and os.path.exists(home.socket_path):
+        by_socket = ControlAddress(path=home.socket_path)
+        return by_socket if unix_socket_usable(home.socket_path) else _port_address(home) or by_socket
+    return _port_address(home)
+
+
+@contextmanager
+def short_socket_path(path: Path) -> Iterator[Path]:
+    """Yield a path to an existing Unix socket that is short enough to connect to. Raises OSError."""
+    if unix_socket_usable(path):
+        yield path
+        return
+    import tempfile  # slow to import, and rarely needed
+
+    fits = unix_socket_usable(Path(tempfile.gettempdir(), "tmp12345678", "s"))
+    with tempfile.TemporaryDirectory(dir=None if fits else "/tmp") as folder:
+        link = Path(folder, "s")
+        link.symlink_to(path)
+        yield link
+
+
+def _port_address(home: Home) -> ControlAddress | None:
     if not os.path.exists(home.token_path) or is_free(home.lock_path):
         return None  # a killed node leaves its token, and another program may have the port now
     try:

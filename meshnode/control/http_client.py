@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import h11
 
-from meshnode.control.address import ControlAddress
+from meshnode.control.address import ControlAddress, short_socket_path
 from meshnode.errors import TransportError
 
 READ_BYTES = 64 * 1024  # per socket read
@@ -28,8 +29,9 @@ class Exchange:
     async def open(cls, address: ControlAddress) -> Exchange | None:
         """Connect, or return None if nothing is listening."""
         try:
-            if address.path is not None:
-                reader, writer = await asyncio.open_unix_connection(str(address.path))
+            if sys.platform != "win32" and address.path is not None:
+                with short_socket_path(address.path) as path:
+                    reader, writer = await asyncio.open_unix_connection(str(path))
             else:
                 reader, writer = await asyncio.open_connection("127.0.0.1", address.port)
         except OSError:

@@ -7,6 +7,7 @@ import json
 import os
 import secrets
 import socket
+import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -57,6 +58,7 @@ class ControlServer:
 
     async def __aenter__(self) -> ControlServer:
         await self._require_no_server()
+        self._remove_address()  # a stale socket would hide a new port from clients
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
         answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
@@ -72,10 +74,13 @@ class ControlServer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
+        self._remove_address()
+        await self._entered.aclose()
+
+    def _remove_address(self) -> None:
         for path in (self._home.socket_path, self._home.token_path):
             with suppress(OSError):
                 path.unlink(missing_ok=True)
-        await self._entered.aclose()
 
     async def _require_no_server(self) -> None:
         """Raise BusyError if another server is running for this home.
@@ -99,6 +104,8 @@ class ControlServer:
 
 def _unix_listener(path: Path) -> socket.socket:
     """Bind under a temporary name and restrict the mode before listening, so that other users can never connect."""
+    if sys.platform == "win32":
+        raise NotImplementedError("Python has no Unix sockets on Windows")
     temporary = path.with_name(f"{path.name}.{os.getpid()}")
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
