@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from typing import Final
 
-from meshnode.bench.nodes import TIMEOUT_S, environment, fail_on_timeout, free_port
+from meshnode.bench.nodes import PYTHON, TIMEOUT_S, environment, fail_on_timeout, free_port
 from meshnode.bench.results import Goodput
 from meshnode.errors import StoreError
+from meshnode.util.child_processes import start_process
 
 _PROGRAM: Final = "meshnode.bench.bulk"
 
@@ -23,10 +23,8 @@ async def _stream(kind: str, seconds: float) -> float:
     processes = []
 
     async def begin(side: str) -> asyncio.subprocess.Process:
-        words = (sys.executable, "-m", _PROGRAM, kind, side, str(seconds), str(port))
-        process = await asyncio.create_subprocess_exec(
-            *words, stdout=pipe, stderr=pipe, env=environment(), start_new_session=True
-        )
+        words = (PYTHON, "-m", _PROGRAM, kind, side, str(seconds), str(port))
+        process = await start_process(*words, stdout=pipe, stderr=pipe, env=environment(), start_new_session=True)
         processes.append(process)
         return process
 

@@ -21,10 +21,13 @@ from meshnode.errors import MeshError, StoreError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.node.node import Node
+from meshnode.util.child_processes import start_process
 
 TIMEOUT_S: Final = 60.0
 POLL_S: Final = 0.005  # polling interval
 LOOPBACK: Final = "127.0.0.1"
+# In a Windows virtual environment `sys.executable` is a launcher, which would be measured instead of its child.
+PYTHON: Final[str] = getattr(sys, "_base_executable", sys.executable) if sys.platform == "win32" else sys.executable
 
 
 @asynccontextmanager
@@ -47,7 +50,8 @@ def free_port() -> int:
 def environment() -> dict[str, str]:
     """Return the environment for child processes, with bytecode caching on as in a normal installation."""
     left_out = ("MESHNODE_HOME", "PYTHONDONTWRITEBYTECODE")
-    return {name: value for name, value in os.environ.items() if name not in left_out}
+    launcher = {} if sys.executable == PYTHON else {"__PYVENV_LAUNCHER__": sys.executable}  # selects the environment
+    return {name: value for name, value in os.environ.items() if name not in left_out} | launcher
 
 
 def embedded(folder: Path, port: int, *addresses: str) -> Node:
@@ -60,8 +64,8 @@ def embedded(folder: Path, port: int, *addresses: str) -> Node:
 async def run_module(module: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run a benchmark module as a process, which exits when its standard input closes."""
     pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", module, *words, stdin=pipe, stdout=pipe, env=environment(), start_new_session=True
+    process = await start_process(
+        PYTHON, "-m", module, *words, stdin=pipe, stdout=pipe, env=environment(), start_new_session=True
     )
     try:
         yield process
@@ -130,9 +134,9 @@ class NodeProcess:
         """Start the node and wait until it answers. Raises StoreError if it exits or times out."""
         where = ("--no-mdns", "--listen", LOOPBACK, "--port", str(self.port), "--log-level", "error")
         dialed = [text for peer in self.peers for text in ("--peer", f"{LOOPBACK}:{peer}")]
-        command = (sys.executable, "-m", "meshnode", "--home", str(self.home.path), "up", *where, *dialed)
+        command = (PYTHON, "-m", "meshnode", "--home", str(self.home.path), "up", *where, *dialed)
         self.started = time.perf_counter()
-        self._process = await asyncio.create_subprocess_exec(
+        self._process = await start_process(
             *command,
             stdin=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,

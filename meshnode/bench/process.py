@@ -1,4 +1,4 @@
-"""Reads a process's CPU and memory use from `/proc` on Linux, and from `ps` elsewhere."""
+"""Reads a process's CPU and memory use from `/proc` on Linux, from system calls on Windows, else from `ps`."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from meshnode.util.windows import processes
+
 _NS: Final = 1_000_000_000
 _KIB: Final = 1024
 
 
 def cpu_s(pid: int) -> float:
     """Return the CPU seconds used, including finished threads. The resolution on Linux is 10 ms."""
+    if sys.platform == "win32":
+        return processes.cpu_seconds(pid)
     if not sys.platform.startswith("linux"):
         return _clock(_ps(pid, "cputime"))
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace").rpartition(")")[2].split()
@@ -45,7 +49,9 @@ def fine_cpu_s(pid: int) -> float:
 
 
 def memory_mb(pid: int, *, peak: bool = False) -> float:
-    """Return current or peak resident memory in 10^6 bytes. Outside Linux, `peak` is ignored."""
+    """Return current or peak resident memory in 10^6 bytes. `ps` does not report the peak."""
+    if sys.platform == "win32":
+        return processes.resident_bytes(pid, peak=peak) / 1e6
     if not sys.platform.startswith("linux"):
         return int(_ps(pid, "rss")) * _KIB / 1e6
     wanted = "VmHWM:" if peak else "VmRSS:"

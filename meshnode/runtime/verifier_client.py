@@ -17,6 +17,7 @@ import msgspec
 import meshnode
 from meshnode.model.event import Event
 from meshnode.runtime.verifier_worker import HEAD_BYTES, VerifyRequest, decode_results, encode
+from meshnode.util.child_processes import NO_WINDOW
 
 ANSWER_S: Final = 30.0  # timeout for a hung process; a batch normally takes 50 ms
 IDLE_S: Final = 10.0  # an idle process is stopped after this long
@@ -24,7 +25,6 @@ LOOK_S: Final = 1.0  # how often both timeouts are checked
 
 _GROWTH: Final = 4  # limit on response size over request size: keys appear twice, floats at full width
 _START: Final = "import sys; sys.path[:] = sys.argv[1:]; from meshnode.runtime.verifier_worker import main; main()"
-_FLAGS: Final = ("CREATE_NEW_PROCESS_GROUP", "CREATE_NO_WINDOW")  # on Windows
 _INHERITED_ENV: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  # Python may need these to start
 
 
@@ -48,7 +48,7 @@ class VerifierProcess:
             # Keep Ctrl-C from reaching the worker; the node stops it. A new session would also do that, but Linux
             # autogroups would then give it a full CPU share regardless of its niceness.
             process_group=0,
-            creationflags=sum(getattr(subprocess, name, 0) for name in _FLAGS),
+            creationflags=NO_WINDOW | getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
         )
         assert self._process.stdin is not None
         assert self._process.stdout is not None

@@ -15,6 +15,7 @@ from meshnode.api.views.common import Status
 from meshnode.control.client import ControlClient
 from meshnode.errors import MeshError, StoreError
 from meshnode.home.directory import Home
+from meshnode.util.child_processes import start_process
 
 START_S = 20.0  # startup timeout
 POLL_S = 0.05  # polling interval during startup
@@ -42,7 +43,7 @@ class DemoDevice:
 
     async def run_command(self, *arguments: str, stdin: str = "") -> str:
         """Run a command and return its output. Raises StoreError if it fails."""
-        process = await asyncio.create_subprocess_exec(
+        process = await start_process(
             *self._command(*arguments),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
@@ -61,7 +62,7 @@ class DemoDevice:
         """Run `meshnode up` and return once it answers."""
         self._node = None  # a new control socket is a new address
         with self.log.open("ab") as log:
-            self.process = await asyncio.create_subprocess_exec(
+            self.process = await start_process(
                 *self._command("up", *self.extra), stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log
             )
         try:

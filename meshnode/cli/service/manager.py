@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Protocol
 
 from meshnode.cli.service.description import Service
+from meshnode.util.child_processes import NO_WINDOW
 
 TIMEOUT_S = 90.0  # `systemctl start` waits for the node, which a large database can delay
 _MISSING, _SLOW = 127, 124  # conventional shell exit codes
@@ -85,7 +86,12 @@ def run_tool(command: Sequence[str]) -> ToolResult:
     """Run a system tool non-interactively."""
     try:
         done = subprocess.run(  # noqa: S603 - our own arguments, no shell
-            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=TIMEOUT_S,
+            check=False,
+            creationflags=NO_WINDOW,
         )
     except FileNotFoundError:
         return ToolResult(_MISSING, message=f"`{command[0]}` not found")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from meshnode.errors import TransportError
 from meshnode.limits import TOOL_BYTES, TOOL_S
+from meshnode.util.child_processes import start_process
 
 ToolRunner = Callable[[Sequence[str]], Awaitable[bytes]]
 
@@ -56,7 +58,7 @@ class _StderrPipe:
     def __init__(self) -> None:
         self.end = asyncio.subprocess.DEVNULL
         self._own: int | None = None
-        if os.name == "posix":  # on other platforms a read could block
+        if sys.platform != "win32":  # there a read could block
             self._own, self.end = os.pipe()
             os.set_blocking(self._own, False)
 
@@ -80,7 +82,7 @@ class _StderrPipe:
 
 async def _start(command: Sequence[str], stderr: int) -> asyncio.subprocess.Process:
     starting = asyncio.ensure_future(
-        asyncio.create_subprocess_exec(
+        start_process(
             *command,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
@@ -111,7 +113,7 @@ async def _read_stdout(process: asyncio.subprocess.Process, name: str, most_byte
 async def _kill(process: asyncio.subprocess.Process) -> None:
     """Kill the process group and drain stdout, since asyncio waits for unread output."""
     with suppress(ProcessLookupError, PermissionError):
-        if hasattr(os, "killpg"):
+        if sys.platform != "win32":
             os.killpg(process.pid, signal.SIGKILL)
         else:
             process.kill()

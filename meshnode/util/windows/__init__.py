@@ -1,0 +1,1 @@
+"""Windows system calls that the standard library lacks. The modules can be imported anywhere, but run only there."""
