@@ -12,7 +12,6 @@ import os
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from types import ModuleType
 from typing import NoReturn
 
@@ -178,7 +177,7 @@ def _use_utf8() -> None:
 
 def _disable_core_dumps() -> None:
     """Disable core dumps, which would expose decrypted keys and rows."""
-    with suppress(ImportError):  # not available on Windows
+    if sys.platform != "win32":
         import resource
 
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

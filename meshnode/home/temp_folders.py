@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
@@ -33,7 +34,7 @@ def _remove_abandoned(parent: Path) -> None:
     for folder in parent.glob(f"{_PREFIX}*"):
         with suppress(OSError, ConfigError):
             # The parent may be shared with other users, whose folders and links must not be followed.
-            ours = os.name != "posix" or folder.lstat().st_uid == os.getuid()
+            ours = sys.platform == "win32" or folder.lstat().st_uid == os.getuid()
             if ours and holder_of(folder / _LOCK) and (lock := try_lock(folder / _LOCK, "backup")):
                 lock.release()
                 shutil.rmtree(folder)

@@ -14,12 +14,16 @@ import weakref
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 if sys.platform == "linux":
     import fcntl
+    from os import pread
+else:  # only code that requires OFD locks uses these
+    fcntl: Any = None
+    pread: Any = None
 
-HAS_OFD_LOCKS: Final = sys.platform == "linux" and hasattr(fcntl, "F_OFD_SETLK")
+HAS_OFD_LOCKS: Final = hasattr(fcntl, "F_OFD_SETLK")
 
 # SQLite's lock ranges as (offset, length): sqlite.org/walformat.html.
 _DATABASE_IN_USE: Final = (0x40000002, 510)  # keeps a closing connection from deleting the WAL
@@ -74,7 +78,7 @@ class FileLocks:
         _close_idle()
 
     def _header(self) -> bytes:
-        return os.pread(self._index, _INDEX_HEADER_BYTES, 0)
+        return bytes(pread(self._index, _INDEX_HEADER_BYTES, 0))
 
 
 def lock_files(database: Path) -> FileLocks | None:
@@ -87,8 +91,10 @@ def lock_files(database: Path) -> FileLocks | None:
 
 def is_locked(path: Path) -> bool:
     """Return whether a connection holds a lock on this file. Without OFD locks, only other processes are seen."""
-    if os.name != "posix" or not path.is_file():
+    if sys.platform == "win32":
         return False  # Windows refuses to rename an open database anyway
+    if not path.is_file():
+        return False
     if not HAS_OFD_LOCKS:
         with path.open("rb") as file:
             try:
@@ -146,8 +152,8 @@ def _holder(descriptor: int, span: tuple[int, int]) -> int | None:
 
 
 def _fcntl(descriptor: int, command: int, kind: int, span: tuple[int, int]) -> bytes:
-    return fcntl.fcntl(descriptor, command, _FLOCK.pack(kind, os.SEEK_SET, *span, 0))
+    return bytes(fcntl.fcntl(descriptor, command, _FLOCK.pack(kind, os.SEEK_SET, *span, 0)))
 
 
-if HAS_OFD_LOCKS:
+if sys.platform == "linux":
     os.register_at_fork(after_in_child=_idle.clear)  # reusing them would share locks with the parent

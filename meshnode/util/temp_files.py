@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -59,10 +60,10 @@ def _remove_if_abandoned(path: Path) -> None:
 
 def _lock(descriptor: int, *, wait: bool) -> bool:
     """Lock a file until it is closed. Return False if it is already locked or locks are unsupported."""
-    try:
-        import fcntl  # absent on Windows
-    except ImportError:
+    if sys.platform == "win32":
         return False
+    import fcntl
+
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
     except OSError:

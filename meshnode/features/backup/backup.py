@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
 from collections import deque
 from contextlib import closing, suppress
@@ -122,7 +123,7 @@ def _snapshot_folder(home: Home) -> Path:
 
 def _read_back(path: Path, secret: bytes | None, progress: Progress) -> None:
     with path.open("rb") as stream:
-        if hasattr(os, "posix_fadvise"):  # read the medium, not the page cache
+        if sys.platform == "linux":  # read the medium, not the page cache
             os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         reader = archive.ArchiveReader(stream, lambda unseal: unseal(secret or b"") or b"")
         total = reader.database_bytes

@@ -11,6 +11,7 @@ import io
 import os
 import secrets
 import shutil
+import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -147,7 +148,7 @@ def _remove(path: Path) -> None:
 
 def _lock(file: BinaryIO, path: Path) -> None:
     """Exclude other SQLite connections, which would go on writing to the replaced file."""
-    if os.name != "posix":
+    if sys.platform == "win32":
         return  # Windows refuses to remove an open file
     import fcntl
 
@@ -229,7 +230,7 @@ def _install(old: BinaryIO | None, path: Path) -> None:
     ready = _sibling(path, ".rebuilt")
     if old is not None:
         shutil.copymode(path, ready)
-        if os.name == "posix":
+        if sys.platform != "win32":
             with suppress(PermissionError):
                 os.chown(ready, path.stat().st_uid, path.stat().st_gid)
         else:

@@ -6,6 +6,7 @@ names and addresses are never labels.
 
 from __future__ import annotations
 
+import mmap
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
@@ -248,7 +249,7 @@ def _process_metrics() -> Iterable[MetricView]:
         descriptors = len(os.listdir("/proc/self/fd"))
     except (OSError, ValueError, IndexError):
         return
-    yield single("process_resident_memory_bytes", GAUGE, "Resident memory.", pages * os.sysconf("SC_PAGE_SIZE"))
+    yield single("process_resident_memory_bytes", GAUGE, "Resident memory.", pages * mmap.PAGESIZE)
     yield single("process_open_fds", GAUGE, "Open files and sockets of the process.", descriptors)
 
 
