@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import socket
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +24,7 @@ from meshnode.home.sqlcipher import sqlcipher
 from meshnode.limits import DEFAULT_PORT
 from meshnode.util.private_files import (
     leftover_temp_files,
+    make_folder_private,
     require_private_file,
     require_private_folder,
     sync_folder,
@@ -151,9 +151,8 @@ class Home:
         """Create the folder with mode 0700. An existing one that holds at most a config file gets that mode too."""
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            if os.name == "posix" and all(each == self.config_path for each in self.path.iterdir()):
-                with suppress(PermissionError):  # owned by another user; its mode is checked below
-                    self.path.chmod(0o700)
+            if all(each == self.config_path for each in self.path.iterdir()):
+                make_folder_private(self.path)
         except OSError as error:
             raise ConfigError(f"cannot create the node's home {self.path}: {reason_of(error)}") from error
         require_private_folder(self.path)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -17,16 +18,36 @@ from meshnode.util.file_replace import replace_file
 _OTHERS = 0o077  # permission bits for group and others
 
 
+def create_private_file(path: Path) -> BinaryIO:
+    """Create an owner-only file and open it for writing. Raises OSError, such as FileExistsError."""
+    if sys.platform == "win32":
+        from meshnode.util.windows.acl import create_owner_only
+
+        return os.fdopen(create_owner_only(path), "wb")
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+
+
+def make_folder_private(folder: Path) -> None:
+    """Restrict a folder to its owner, unless another user owns it or its file system has no permissions."""
+    if sys.platform == "win32":
+        from meshnode.util.windows.acl import restrict_folder
+
+        with suppress(OSError):  # each key file has its own ACL
+            restrict_folder(folder)
+    else:
+        with suppress(PermissionError):
+            folder.chmod(0o700)
+
+
 def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda: None) -> None:
-    """Write a file of mode 0600 atomically and durably.
+    """Write an owner-only file atomically and durably.
 
     `ready` is called just before the rename. If it raises, nothing is changed.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         temporary.unlink(missing_ok=True)
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
+        with create_private_file(temporary) as file:
             file.write(data)
             file.flush()
             sync_to_disk(file.fileno())

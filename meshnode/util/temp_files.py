@@ -13,6 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from meshnode.util.private_files import create_private_file
+
 _PREFIX: Final = ".meshnode-draft."
 _TEMP_NAME: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
 _TRIES: Final = 8  # another process may remove a new file before it is locked
@@ -25,7 +27,7 @@ class TempFile:
         _sweep(folder)
         for _ in range(_TRIES):
             self.path = folder / f"{_PREFIX}{os.urandom(8).hex()}"
-            self.file = os.fdopen(os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+            self.file = create_private_file(self.path)
             _lock(self.file.fileno(), wait=True)  # waits for any process that is removing it
             if self.path.exists():
                 return

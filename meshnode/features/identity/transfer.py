@@ -31,7 +31,7 @@ from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.util.disk_sync import sync_to_disk
 from meshnode.util.file_replace import replace_file
-from meshnode.util.private_files import open_file, sync_folder
+from meshnode.util.private_files import create_private_file, open_file, sync_folder
 
 
 def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
@@ -131,7 +131,7 @@ def _check_not_copy(home: Home, key: SiteKey) -> None:
 
 
 def _write(temporary: Path, chunks: Iterator[bytes]) -> None:
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with create_private_file(temporary) as file:
         file.writelines(chunks)
         file.flush()
         sync_to_disk(file.fileno())

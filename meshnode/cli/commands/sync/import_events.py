@@ -8,7 +8,6 @@ bundle.
 from __future__ import annotations
 
 import argparse
-import os
 import shutil
 import sys
 import tempfile
@@ -20,6 +19,7 @@ from meshnode.cli.output import print_one, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import TransportError
 from meshnode.model.formatting import pluralize
+from meshnode.util.private_files import create_private_file
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -32,7 +32,7 @@ def run(options: argparse.Namespace) -> int:
         # The bundle is read twice, because the signature at its end must be verified first.
         with tempfile.TemporaryDirectory(prefix="meshnode-") as folder:
             path = Path(folder) / "standard input"
-            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            with create_private_file(path) as file:
                 shutil.copyfileobj(sys.stdin.buffer, file)
             view = connect.run(_import(options, path))
     else:
