@@ -51,7 +51,7 @@ def short_socket_path(path: Path) -> Iterator[Path]:
     import tempfile  # slow to import, and rarely needed
 
     fits = unix_socket_usable(Path(tempfile.gettempdir(), "tmp12345678", "s"))
-    with tempfile.TemporaryDirectory(dir=None if fits else "/tmp") as folder:
+    with tempfile.TemporaryDirectory(dir=None if fits else "/tmp") as folder:  # noqa: S108 - a new private folder
         link = Path(folder, "s")
         link.symlink_to(path)
         yield link

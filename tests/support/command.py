@@ -84,4 +84,4 @@ async def ended(process: Running | asyncio.subprocess.Process, stdin: bytes = b"
         if process.returncode is None:
             process.kill()
     assert process.returncode is not None
-    return Result(process.returncode, out.decode(), err.decode())
+    return Result(process.returncode, *(stream.decode().replace(os.linesep, "\n") for stream in (out, err)))
