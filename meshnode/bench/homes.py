@@ -16,6 +16,7 @@ from meshnode.home.directory import JOINING, Home
 from meshnode.model.site import SiteKey
 from meshnode.node.local import LocalNode, open_local
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, initialize_joined_home
+from meshnode.util.sqlite_uri import sqlite_uri
 
 
 async def create_founder_home(folder: Path) -> Home:
@@ -61,7 +62,7 @@ def new_author() -> SiteKey:
 @contextmanager
 def open_read_only(path: Path) -> Iterator[sqlite3.Connection]:
     """Open a node's database directly, so that queries do not count as the node's work."""
-    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)) as connection:
+    with closing(sqlite3.connect(sqlite_uri(path, "ro"), uri=True, isolation_level=None)) as connection:
         yield connection
 
 

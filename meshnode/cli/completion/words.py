@@ -12,6 +12,7 @@ from pathlib import Path
 
 from meshnode.home.default_path import DATABASE, default_home
 from meshnode.store.tables.completion_names import list_names
+from meshnode.util.sqlite_uri import sqlite_uri
 
 _HEADER = b"SQLite format 3\x00"
 
@@ -23,8 +24,8 @@ def completion_words(kind: str, home: str | None) -> list[str]:
         with path.open("rb") as file:
             if file.read(len(_HEADER)) != _HEADER:
                 return []
-        alone = "" if path.with_name(f"{path.name}-wal").exists() else "&immutable=1"
-        with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro{alone}", uri=True, timeout=0)) as connection:
+        uri = sqlite_uri(path, "ro", immutable=not path.with_name(f"{path.name}-wal").exists())
+        with closing(sqlite3.connect(uri, uri=True, timeout=0)) as connection:
             return list_names(connection, kind)
     except Exception:  # damaged file, bad setting or unknown kind: completion must fail silently
         return []

@@ -12,6 +12,7 @@ from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreEr
 from meshnode.store.sqlite.connection import connect, copy_pages, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault, read_text
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
+from meshnode.util.sqlite_uri import sqlite_uri
 
 STATEMENT_CACHE = 64
 # Authorizer return codes and action codes (https://www.sqlite.org/c3ref/c_alter_table.html).
@@ -36,7 +37,7 @@ class Reader:
         try:
             self._connection = connect(
                 sqlite,
-                f"{path.absolute().as_uri()}?mode=ro{'&immutable=1' if immutable else ''}",
+                sqlite_uri(path, "ro", immutable=immutable),
                 key,
                 uri=True,
                 isolation_level=None,
