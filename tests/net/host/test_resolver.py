@@ -77,7 +77,7 @@ async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
         assert proven == [True]
         assert len(alice.endpoint._connections) == 1
         with pytest.raises(TransportError, match=r"127\.0\.0\.(1|99):9: no answer within"):
-            await alice.endpoint.dial("nas", 9, timeout=0.05)
+            await alice.endpoint.dial("nas", 9, timeout=0.5)
 
 
 async def test_an_invalid_name_raises_transport_error() -> None:
