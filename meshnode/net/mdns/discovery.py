@@ -32,9 +32,10 @@ from meshnode.net.mdns.timing import DiscoveryState, DiscoveryTiming
 from meshnode.util.notifier import ChangeNotifier
 
 ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
+_NOT_RECEIVED = "this node does not receive its own announcement"
 UNHEARD = (
-    "this node does not receive its own announcement: a firewall or the network blocks multicast; allow UDP port "
-    "5353, or list device addresses in `peers`"
+    f"{_NOT_RECEIVED}: a firewall or the network blocks multicast; allow UDP port 5353, or list device addresses in "
+    "`peers`"
 )
 NO_NETWORK = f"no network is up ({OFF_LINE}): only nodes on this machine can be discovered"
 STARTING = "starting"
@@ -159,7 +160,7 @@ class Discovery:
         """Why other machines cannot be discovered, or an empty string if they can."""
         state = self.state
         beyond = self._paths is not None and self._paths.beyond
-        lost = not state.working or not beyond or self._problem in (NO_NETWORK, UNHEARD)
+        lost = not state.working or not beyond or self._problem.startswith((NO_NETWORK, _NOT_RECEIVED))
         return state.reason or ONLY_LOOPBACK if lost else ""
 
     def sightings(self) -> list[DiscoveredSite]:
@@ -198,7 +199,7 @@ class Discovery:
         self._wakeup.clear()
 
     async def _session(self) -> None:
-        """Run one responder until its interfaces change."""
+        """Run one responder until its interfaces change or its sockets are reset."""
         self._blocked, self._goodbye = await self._scan_network(), True
         paths = multicast_paths(self.selection)
         responder = self._make_responder(paths, self._instance_changed, self._timing.ttl_s)
@@ -229,6 +230,8 @@ class Discovery:
             # Retry interfaces that failed, since a new IPv6 address is tentative at first.
             if (other or paths.refused) and multicast_paths(self.selection).hosts != paths.hosts:
                 return
+            if responder.is_reset:
+                return
             self._blocked = blocked
             self._stale = self._stale or other
             if other:  # a cable may have been unplugged or plugged in
@@ -247,7 +250,7 @@ class Discovery:
                 swept = clock()
                 self._sweep(responder)
             if self._service is not None and clock() - listening >= self._timing.heard_s:
-                self._set_state(True, self._limits(paths))
+                self._set_state(True, self._limits(responder, paths))
                 self._browse_wanted |= not self._received_own
 
     async def _scan_network(self) -> BlockedInterfaces:
@@ -268,9 +271,11 @@ class Discovery:
         finally:
             self._awaited_tool = ""
 
-    def _limits(self, paths: Paths) -> str:
+    def _limits(self, responder: Responder, paths: Paths) -> str:
         reach = _reach_problem(paths, self.selection)
-        return reach if self._received_own or reach == NO_NETWORK else UNHEARD
+        if self._received_own or reach == NO_NETWORK:
+            return reach
+        return f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else UNHEARD
 
     def _set_state(self, working: bool, reason: str) -> None:
         """Update the state, reporting each problem once when it starts and once when it clears.

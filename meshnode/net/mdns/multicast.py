@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import struct
 import sys
@@ -13,6 +12,7 @@ from dataclasses import dataclass
 from meshnode.errors import TransportError
 from meshnode.limits import MULTICAST_INTERFACES
 from meshnode.net.host.interfaces import Interface, Selection
+from meshnode.net.host.socket_errors import describe_socket_error
 
 MDNS_PORT = 5353
 GROUP_V4 = "224.0.0.251"
@@ -69,21 +69,31 @@ def _paths(interfaces: Sequence[Interface]) -> Paths:
     hosts: list[str] = []
     refused: list[str] = []
     names: set[str] = set()
-    beyond = False
+    beyond, ipv4_only = False, _must_choose_ipv4(interfaces)
     for interface in interfaces[:MULTICAST_INTERFACES]:
-        candidates = _candidates(interface)
+        candidates = [host for host in _candidates(interface) if not (ipv4_only and ":" in host)]
         if not candidates:
-            refused.append(f"{interface.name}: it has neither an IPv4 nor an IPv6 link-local address")
+            lacking = "no IPv4 address" if ipv4_only else "neither an IPv4 nor an IPv6 link-local address"
+            refused.append(f"{interface.name}: it has {lacking}")
         for host in candidates:
             try:
                 _try_group(host, interface.index)
             except OSError as error:
-                refused.append(f"{interface.name} ({host}): {_why(error)}")
+                refused.append(f"{interface.name} ({host}): {describe_socket_error(error)}")
                 continue
             hosts.append(host)
             names.add(interface.name)
             beyond = beyond or not interface.loopback
     return Paths(tuple(hosts), beyond, tuple(refused), frozenset(names))
+
+
+def _must_choose_ipv4(interfaces: Sequence[Interface]) -> bool:
+    """Return whether using IPv6 would lose IPv4.
+
+    zeroconf listens on one dual-stack socket. On macOS that cannot join an IPv4 group, and zeroconf ignores the error.
+    """
+    has_ipv4 = any(address.version == 4 for interface in interfaces for address in interface.addresses)
+    return has_ipv4 and sys.platform == "darwin"
 
 
 def _candidates(interface: Interface) -> list[str]:
@@ -126,7 +136,7 @@ def _try_port(dual_stack: bool) -> None:
             trial.bind(("", MDNS_PORT))
         except OSError as error:
             raise TransportError(
-                f"UDP port {MDNS_PORT} is taken by a program that does not share it ({_why(error)}); "
+                f"UDP port {MDNS_PORT} is taken by a program that does not share it ({describe_socket_error(error)}); "
                 "with avahi, set disallow-other-stacks=no in avahi-daemon.conf"
             ) from error
 
@@ -142,7 +152,3 @@ def receive_joined_groups_only(listening: socket.socket) -> None:
     with suppress(OSError):  # IPv4 sockets and old kernels lack the IPv6 option
         listening.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
         listening.setsockopt(socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
-
-
-def _why(error: OSError) -> str:
-    return os.strerror(error.errno) if error.errno else str(error)

@@ -67,10 +67,17 @@ def _refilled(bucket: _Bucket, share: float, now: float) -> _Bucket:
 class RateLimitedProtocol(asyncio.DatagramProtocol):
     """Wraps zeroconf's datagram protocol with a budget."""
 
-    def __init__(self, reader: Any, budget: Budget, clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        reader: Any,
+        budget: Budget,
+        clock: Callable[[], float],
+        on_error: Callable[[Exception], None] = lambda _: None,
+    ) -> None:
         self._reader = reader
         self._budget = budget
         self._clock = clock
+        self._on_error = on_error
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
         """Forward the datagram if its host is within budget."""
@@ -83,6 +90,7 @@ class RateLimitedProtocol(asyncio.DatagramProtocol):
                 self._budget.spent(host, ended - begun, ended)
 
     def error_received(self, exc: Exception) -> None:
+        self._on_error(exc)
         self._reader.error_received(exc)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -15,11 +15,13 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 
 from meshnode.errors import UsageError
 from meshnode.limits import HOSTS_PER_ANNOUNCEMENT
+from meshnode.net.host.socket_errors import describe_socket_error, is_local_network_denial
 from meshnode.net.mdns.multicast import Paths, receive_joined_groups_only
 from meshnode.net.mdns.rate_limit import Budget, RateLimitedProtocol
 
 SERVICE_TYPE = "_meshnode._udp.local."
 _PTR, _TXT, _SRV, _INTERNET = 12, 16, 33, 1  # record types and the class of DNS (RFC 1035, RFC 2782)
+_PORT_UNREACHABLE = 1234  # how Windows reports WSAECONNRESET to an overlapped read
 LABEL_BYTES = 63  # one DNS label (RFC 1035)
 TXT_STRING_BYTES = 255  # one key=value pair of a TXT record (RFC 6763 §6.1)
 PROBE_S = 10.0  # timeout for claiming a name, against a host that disputes every name
@@ -70,6 +72,8 @@ class Responder:
         self._info: AsyncServiceInfo | None = None
         self._claimed: str | None = None  # the label that is being claimed
         self._browser: AsyncServiceBrowser | None = None
+        self.is_reset = False  # Windows' event loop has stopped reading one of the sockets
+        self.denial = ""  # the error with which the system seems to forbid multicast
         self._zeroconf = AsyncZeroconf(interfaces=list(paths.hosts), ip_version=version)
 
     @property
@@ -88,7 +92,7 @@ class Responder:
             for reader in self._zeroconf.zeroconf.engine.readers:
                 receive_joined_groups_only(reader.transport.get_extra_info("socket"))
                 reader.transport.set_protocol(
-                    RateLimitedProtocol(reader.transport.get_protocol(), budget, time.perf_counter)
+                    RateLimitedProtocol(reader.transport.get_protocol(), budget, time.perf_counter, self._failed)
                 )
         else:
             await self._browser.async_cancel()
@@ -102,6 +106,11 @@ class Responder:
             handlers=[self._changed],
             question_type=zeroconf.DNSQuestionType.QM,
         )
+
+    def _failed(self, error: Exception) -> None:
+        self.is_reset |= isinstance(error, ConnectionResetError) or getattr(error, "winerror", 0) == _PORT_UNREACHABLE
+        if isinstance(error, OSError) and is_local_network_denial(error):
+            self.denial = describe_socket_error(error)
 
     def _changed(self, *, name: str, state_change: zeroconf.ServiceStateChange, **_: Any) -> None:
         self._on_instance(name.lower(), state_change is zeroconf.ServiceStateChange.Removed)

@@ -18,6 +18,7 @@ from cryptography import x509
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.host.resolver import HostResolver
+from meshnode.net.host.socket_errors import describe_socket_error
 from meshnode.net.quic.admission import CONNECTION_ID_BYTES, HandshakeAdmission
 from meshnode.net.quic.aioquic_private import MutualConnection, configuration
 from meshnode.net.quic.authentication import Authenticator
@@ -273,7 +274,7 @@ class Endpoint:
             return None
         quic = MutualConnection(
             configuration=self._server_configuration,
-            datagram_sizes=self._datagram_sizes,
+            datagram_sizes=self._datagram_sizes(address),
             original_destination_connection_id=entry.original_destination,
             retry_source_connection_id=entry.retry_source,
         )
@@ -294,28 +295,28 @@ class Endpoint:
         if self._closed:
             raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
         quic = MutualConnection(
-            configuration=self._configuration([alpn], is_client=True), datagram_sizes=self._datagram_sizes
+            configuration=self._configuration([alpn], is_client=True), datagram_sizes=self._datagram_sizes(address)
         )
         connection = self._adopt(quic, address, opened_by_us=True)
         opened = self.reception.expect_site(connection, expect_site, on_proven)
+        self._socket.send_errors.pop(address, None)
         quic.connect(address, now=self._loop.time())
         self.touch(connection)
         try:
             async with asyncio.timeout(seconds):
                 return await opened
         except TimeoutError:
-            raise TransportError(
-                f"{address_text(address)}: no answer within {seconds:g} s: the peer is offline, or a firewall "
-                f"drops UDP port {address[1]}"
-            ) from None
+            error = self._socket.send_errors.pop(address, None)
+            silence = f"the peer is offline, or a firewall drops UDP port {address[1]}"
+            cause = silence if error is None else f"sending failed: {describe_socket_error(error)}"
+            raise TransportError(f"{address_text(address)}: no answer within {seconds:g} s: {cause}") from None
         finally:
             if not opened.done() or opened.cancelled():
                 connection.close_now(CloseCode.DONE, "the connection attempt was cancelled")
 
-    @property
-    def _datagram_sizes(self) -> tuple[int, ...]:
+    def _datagram_sizes(self, address: Address) -> tuple[int, ...]:
         """Return the datagram sizes to probe, or none if oversized datagrams would be fragmented."""
-        return self._config.datagram_sizes if self._socket.unfragmented else ()
+        return self._config.datagram_sizes if self._socket.is_unfragmented(address) else ()
 
     def _configuration(self, alpns: list[str], *, is_client: bool) -> QuicConfiguration:
         return configuration(

@@ -1,51 +1,29 @@
-"""The node's UDP socket: dual-stack where possible, with batched reads and writes (profile §7).
-
-Fragmentation is disabled, as path MTU discovery requires (RFC 9000 §14; profile §7.6). The option numbers come from
-each platform's headers, because the socket module lacks them. Only Linux is tested.
-"""
+"""The node's UDP socket: dual-stack where possible, with batched reads and writes (profile §7)."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import ipaddress
 import socket
-import sys
 from collections.abc import Callable, Sequence
 
 from meshnode.errors import TransportError
 from meshnode.limits import HANDSHAKE_S
 from meshnode.net.host.addresses import Address as HostAddress
 from meshnode.net.host.resolver import HostResolver
+from meshnode.net.udp import readiness
+from meshnode.net.udp.fragmentation import forbid_fragments
 from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
 from meshnode.net.udp.source_address import Address, SourceAddresses
-
-# IP_PMTUDISC_PROBE rather than IP_PMTUDISC_DO, to ignore the kernel's path MTU estimate, which can be spoofed.
-_PROBE = 3
-_LINUX = ((socket.IPPROTO_IP, 10, _PROBE), (socket.IPPROTO_IPV6, 23, _PROBE))  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
-_DARWIN = ((socket.IPPROTO_IP, 28, 1), (socket.IPPROTO_IPV6, 62, 1))  # IP_DONTFRAG, IPV6_DONTFRAG
-_WINDOWS = ((socket.IPPROTO_IP, 14, 1), (socket.IPPROTO_IPV6, 14, 1))  # IP_DONTFRAGMENT, IPV6_DONTFRAG
 
 DRAIN_DATAGRAMS = 64  # datagrams to read before replying and yielding to the event loop
 _DATAGRAM_BYTES = 65_535
 _ANCILLARY_BYTES = 128  # room for IPv4 or IPv6 packet info and the GRO segment size
 _BUFFER_BYTES = 4 * 1024 * 1024  # requested; the kernel may grant less
+_ERRORS_KEPT = 256
 _MAPPED = "::ffff:"
 _ANY = ("", "::", "0.0.0.0")  # noqa: S104
-
-
-def forbid_fragments(sock: socket.socket) -> bool:
-    """Disable fragmentation. Return whether that succeeded for every address family that the socket serves."""
-    options = {"linux": _LINUX, "darwin": _DARWIN, "win32": _WINDOWS}.get(sys.platform, ())
-    dual = sock.family == socket.AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
-    try:
-        for level, name, value in options:
-            if (level == socket.IPPROTO_IPV6) == (sock.family == socket.AF_INET6) or dual:
-                sock.setsockopt(level, name, value)
-    except OSError:
-        return False
-    return bool(options)
 
 
 def open_socket(host: str, port: int) -> socket.socket:
@@ -119,24 +97,24 @@ class DatagramSocket:
     def __init__(self, sock: socket.socket, on_datagrams: Callable[[list[Datagram]], None]) -> None:
         self._sock = sock
         self._on_datagrams = on_datagrams
-        self._loop = asyncio.get_running_loop()
-        self._fallback: asyncio.DatagramTransport | None = None
+        self._stop_reading: Callable[[], object] = lambda: None
         self._sources: SourceAddresses | None = None
         self._segmentation = Segmentation(sock)
-        self.unfragmented = forbid_fragments(sock)  # oversized datagrams are dropped rather than fragmented
+        self._unfragmented = forbid_fragments(sock)
+        self.send_errors: dict[Address, OSError] = {}  # the latest for each address; callers remove what they handle
         self._closed = False
 
-    async def start(self, *, readiness: bool = True) -> None:
-        """Start reading. Event loops without `add_reader` fall back to one datagram at a time."""
-        with contextlib.suppress(NotImplementedError):
-            if readiness:
-                with contextlib.suppress(OSError, AttributeError):
-                    if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
-                        self._sources = SourceAddresses(self._sock)
-                self._loop.add_reader(self._sock, self._drain)
-                self._segmentation.listen(self._sock)
-                return
-        self._fallback, _ = await self._loop.create_datagram_endpoint(lambda: _Single(self), sock=self._sock)
+    async def start(self) -> None:
+        """Start reading."""
+        with contextlib.suppress(OSError, AttributeError):
+            if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
+                self._sources = SourceAddresses(self._sock)
+        self._segmentation.listen(self._sock)
+        self._stop_reading = readiness.watch(self._sock, self._drain)
+
+    def is_unfragmented(self, address: Address) -> bool:
+        """Return whether oversized datagrams to this address are dropped rather than fragmented."""
+        return (6 if ":" in address[0].removeprefix(_MAPPED) else 4) in self._unfragmented
 
     @property
     def port(self) -> int:
@@ -155,16 +133,19 @@ class DatagramSocket:
         """
         if self._closed:
             return True
-        if self._fallback is not None:
-            self._fallback.sendto(data, address)
-            return True
         try:
             if self._sources is not None:
                 self._sources.send(data, address)
             else:
                 self._sock.sendto(data, address)
+        except BlockingIOError:
+            pass
         except OSError as error:
-            return error.errno != errno.EMSGSIZE
+            if error.errno == errno.EMSGSIZE:
+                return False
+            if len(self.send_errors) >= _ERRORS_KEPT:
+                self.send_errors.clear()
+            self.send_errors[address] = error.with_traceback(None)
         return True
 
     def send_all(self, flight: Sequence[Datagram]) -> list[int]:
@@ -177,7 +158,7 @@ class DatagramSocket:
 
     def _send_burst(self, burst: Sequence[Datagram]) -> bool:
         """Send a burst in one system call. Return False if nothing was sent."""
-        if not self._segmentation.sends or self._closed or self._fallback is not None:
+        if not self._segmentation.sends or self._closed:
             return False
         address = burst[0][1]
         ancillary = [segment_size(burst), *(self._sources.pin(address) if self._sources is not None else ())]
@@ -202,16 +183,8 @@ class DatagramSocket:
         if self._closed:
             return
         self._closed = True
-        if self._fallback is not None:
-            self._fallback.close()
-            return
-        self._loop.remove_reader(self._sock)
+        self._stop_reading()
         self._sock.close()
-
-    def received(self, batch: list[Datagram]) -> None:
-        """Deliver a batch to the endpoint."""
-        if batch and not self._closed:
-            self._on_datagrams(batch)
 
     def _drain(self) -> None:
         batch: list[Datagram] = []
@@ -225,7 +198,8 @@ class DatagramSocket:
                 continue
             if len(batch) >= DRAIN_DATAGRAMS:  # with GRO, one read can return many
                 break
-        self.received(batch)
+        if batch and not self._closed:
+            self._on_datagrams(batch)
 
     def _read_one(self, batch: list[Datagram]) -> None:
         batch.append(self._sock.recvfrom(_DATAGRAM_BYTES))
@@ -235,14 +209,3 @@ class DatagramSocket:
         if self._sources is not None:
             self._sources.note(address, ancillary)
         batch.extend((each, address) for each in split_datagrams_untrusted(data, ancillary, flags))
-
-
-class _Single(asyncio.DatagramProtocol):
-    def __init__(self, owner: DatagramSocket) -> None:
-        self._owner = owner
-
-    def datagram_received(self, data: bytes, address: Address) -> None:
-        self._owner.received([(data, address)])
-
-    def error_received(self, error: Exception) -> None:
-        """Ignore socket errors, which count as packet loss."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import replace
-from ipaddress import IPv4Interface, IPv6Interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from itertools import islice
 from random import Random
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -19,10 +21,12 @@ from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
 from meshnode.errors import UsageError
 from meshnode.limits import MULTICAST_INTERFACES, REFUSED_ANNOUNCEMENTS, RESOLVES_AT_ONCE, SEEN_SITES
+from meshnode.net.host import socket_errors
 from meshnode.net.host.adapters import local_interfaces
 from meshnode.net.host.interfaces import Interface, Rules, Selection, select
 from meshnode.net.host.wifi_guard import WifiGuard
 from meshnode.net.host.wifi_policy import Network, Wifi, WifiPolicy
+from meshnode.net.mdns import multicast
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.announcement_status import AnnouncementStatus
@@ -63,6 +67,7 @@ class FakeResponder:
         self._wire = wire
         self.on_instance = on_instance
         self.own_instance = OWN_INSTANCE
+        self.is_reset, self.denial = False, ""
 
     async def browse(self) -> None:
         self._wire.log.append("browse")
@@ -167,6 +172,52 @@ def resolved(who: int, instance: str, **options: object) -> Resolved:
         b"att": service.attestation,
     }
     return Resolved(instance, service.port, ("10.0.0.1",), properties)
+
+
+async def test_a_responder_whose_socket_was_reset_is_replaced():
+    async with running() as rig:
+        await rig.until(lambda: rig.wire.announced)
+        first, first.is_reset = rig.wire.live, True
+        await rig.until(lambda: rig.wire.live is not first)
+        assert "close" in rig.wire.log
+
+
+async def test_a_denial_by_the_system_is_not_blamed_on_a_firewall():
+    async with running() as rig:
+        rig.wire.echo = False
+        await rig.until(lambda: rig.wire.announced)
+        rig.wire.live.denial = "denied by macOS"
+        await rig.until(lambda: "denied by macOS" in rig.discovery.deaf)
+        assert "firewall" not in rig.discovery.deaf
+
+
+async def test_the_responder_learns_of_the_errors_of_its_sockets(monkeypatch):
+    monkeypatch.setattr(socket_errors, "sys", SimpleNamespace(platform="darwin"))
+    responder = Responder(multicast_paths(select([LOOPBACK])), lambda name, gone: None, 120)
+    try:
+        await responder.browse()
+        protocol = responder._zeroconf.zeroconf.engine.senders[0].transport.get_protocol()
+        protocol.error_received(OSError(errno.EHOSTUNREACH, "No route to host"))
+        assert ("Local Network" in responder.denial, responder.is_reset) == (True, False)
+        protocol.error_received(ConnectionResetError())
+        assert responder.is_reset
+    finally:
+        await responder.close()
+
+
+@pytest.mark.parametrize(
+    ("system", "addresses", "hosts"),
+    [
+        ("linux", ("10.0.0.1/24", "fe80::1/64"), ("10.0.0.1", "fe80::1")),
+        ("darwin", ("10.0.0.1/24", "fe80::1/64"), ("10.0.0.1",)),  # a dual-stack socket would lose IPv4
+        ("darwin", ("fe80::1/64",), ("fe80::1",)),
+    ],
+)
+def test_macos_does_not_multicast_on_a_dual_stack_socket_if_it_has_ipv4(system, addresses, hosts, monkeypatch):
+    monkeypatch.setattr(multicast, "sys", SimpleNamespace(platform=system))
+    monkeypatch.setattr(multicast, "_try_group", lambda host, index: None)
+    monkeypatch.setattr(multicast, "_try_port", lambda dual_stack: None)
+    assert multicast_paths(select([Interface("en0", 4, tuple(map(ip_interface, addresses)))])).hosts == hosts
 
 
 async def test_every_failure_is_reported_and_retried() -> None:

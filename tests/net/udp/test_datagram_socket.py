@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import sys
+import threading
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from support.quic import ALICE, CAROL, FAST, PATIENCE_S, Station, identity, station
 
 from meshnode.errors import TransportError
 from meshnode.limits import ANSWERED_ADDRESSES, DATAGRAM_SIZES
+from meshnode.net.host import socket_errors
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.udp import datagram_socket, source_address
+from meshnode.net.udp import datagram_socket, fragmentation, source_address
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, host_of, open_socket, resolve
-from meshnode.net.udp.segmentation import Datagram
+from meshnode.net.udp.segmentation import Datagram, Segmentation
 from meshnode.net.udp.source_address import Address, SourceAddresses
 
 
@@ -132,9 +137,75 @@ async def test_without_ipv6_the_endpoint_is_ipv4(monkeypatch: pytest.MonkeyPatch
         await carol.close()
 
 
+def without_add_reader(monkeypatch):
+    """Make the running loop lack `add_reader`, as Windows' default loop does."""
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_reader", Mock(side_effect=NotImplementedError))
+
+
+async def test_receiving_continues_after_a_connection_reset(monkeypatch):
+    class Resetting(socket.socket):
+        resets = 3
+
+        def recvfrom(self, size):
+            self.resets -= 1
+            if self.resets >= 0:
+                raise ConnectionResetError(errno.ECONNRESET, "a peer has quit")
+            return super().recvfrom(size)
+
+    without_add_reader(monkeypatch)
+    monkeypatch.setattr(Segmentation, "listen", lambda self, sock: None)
+    batches = asyncio.Queue()
+    with Resetting(fileno=open_socket("127.0.0.1", 0).detach()) as plain:
+        plain.setblocking(False)
+        receiver = DatagramSocket(plain, batches.put_nowait)
+        await receiver.start()
+        for data in (b"first", b"second"):
+            receiver.send(data, plain.getsockname())
+            assert await asyncio.wait_for(batches.get(), PATIENCE_S) == [(data, plain.getsockname())]
+        assert not receiver.send(bytes(65_530), plain.getsockname())  # path MTU discovery needs this answer
+        receiver.close()
+    assert plain.resets < 0
+    assert "meshnode-udp" not in [thread.name for thread in threading.enumerate()]
+
+
+async def test_a_peer_that_has_quit_does_not_stop_the_others():
+    async with station(CAROL) as carol, station(ALICE) as alice:
+        with open_socket("127.0.0.1", 0) as gone:
+            port = gone.getsockname()[1]
+        with pytest.raises(TransportError, match="no answer"):
+            await alice.endpoint._dial_one(("127.0.0.1", port), "x", None, 0.2, lambda: None)
+        assert (await carol.endpoint.dial("127.0.0.1", alice.endpoint.port)).site == ALICE.site
+
+
+@pytest.mark.parametrize(("system", "advice"), [("darwin", True), ("linux", False)])
+async def test_a_dial_that_cannot_be_sent_names_the_cause_and_not_a_firewall(system, advice, monkeypatch):
+    async with station(ALICE) as alice:
+        unreachable = Mock(
+            **{"send.side_effect": OSError(errno.EHOSTUNREACH, "No route to host"), "pin.return_value": []}
+        )
+        monkeypatch.setattr(alice.endpoint._socket, "_sources", unreachable)
+        monkeypatch.setattr(socket_errors, "sys", SimpleNamespace(platform=system))
+        with pytest.raises(TransportError, match="sending failed: No route to host") as failure:
+            await alice.endpoint._dial_one(("127.0.0.1", 9), "x", None, 0.05, lambda: None)
+    assert ("firewall" in str(failure.value), "Local Network" in str(failure.value)) == (False, advice)
+
+
+@pytest.mark.parametrize(("darwin", "ipv4"), [("23.6.0", False), ("24.0.0", True)])
+def test_macos_forbids_fragments_on_a_dual_stack_socket_as_far_as_it_can(darwin, ipv4, monkeypatch):
+    def refuse_ipv4_options(level, name, value):
+        if level == socket.IPPROTO_IP:
+            raise OSError(errno.EINVAL, "Invalid argument")
+
+    dual = Mock(family=socket.AF_INET6, setsockopt=Mock(side_effect=refuse_ipv4_options), getsockopt=lambda *_: 0)
+    monkeypatch.setattr(fragmentation, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(fragmentation, "platform", SimpleNamespace(release=lambda: darwin))
+    own = DatagramSocket(dual, lambda batch: None)
+    dual.setsockopt.assert_any_call(socket.IPPROTO_IPV6, 62, 1)
+    assert [own.is_unfragmented((host, 1, 0, 0)) for host in ("fd00::1", "::ffff:10.0.0.1")] == [True, ipv4]
+
+
 async def test_a_loop_without_readiness_callbacks_works_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
-    start = DatagramSocket.start
-    monkeypatch.setattr(DatagramSocket, "start", lambda self: start(self, readiness=False))
+    without_add_reader(monkeypatch)
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
         link.send_events(bytes(300_000))
@@ -210,8 +281,8 @@ async def test_datagrams_on_loopback_grow() -> None:
 async def test_an_oversized_datagram_is_reported_and_never_fragmented(host: str) -> None:
     with open_socket(host, 0) as plain:
         sender = DatagramSocket(plain, lambda batch: None)
-        assert sender.unfragmented
         here = plain.getsockname()
+        assert sender.is_unfragmented(here)
         assert sender.send(bytes(1200), here)
         assert not sender.send(bytes(65_530), here)
         if sys.platform == "linux":
