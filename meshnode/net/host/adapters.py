@@ -84,7 +84,7 @@ def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
     for adapter in adapters:
         addresses = tuple(sorted({_network(ip) for ip in adapter.ips}, key=lambda one: (one.version, one)))
         if addresses:
-            # `nice_name` differs from `name` only on Windows (untested), where `name` is a GUID.
+            # `nice_name` differs from `name` only on Windows, where `name` is a GUID.
             name, index = adapter.nice_name, adapter.index or 0
             device = look(name, index)
             found.append(Interface(name, index, addresses, device, device.up))

@@ -11,12 +11,14 @@ from ipaddress import IPv4Interface, IPv6Interface
 ALLOW, DENY = "allow_interfaces", "deny_interfaces"  # the settings
 OFF_LINE = "cable unplugged or interface disabled"
 
-# Name patterns and descriptions of interfaces that rarely reach the user's other devices.
-_VIRTUAL = (
-    (re.compile(r"docker|br-|veth|lxc|lxd|cni|flannel|podman|cali|kube", re.IGNORECASE), "a container network"),
-    (re.compile(r"virbr|vnet\d|vmnet|vmware virtual|vboxnet|virtualbox", re.IGNORECASE), "a virtual machine network"),
-    (re.compile(r"u?tun|tap|wg|wireguard|wintun|tailscale|zt[a-z0-9]{8}|ppp|sit\d", re.IGNORECASE), "a tunnel"),
-)
+# Interfaces that rarely reach the user's other devices, by the start of their names. Windows has descriptions as names.
+_VIRTUAL = {
+    "a container network": r"docker|br-|veth|lxc|lxd|cni|flannel|podman|cali|kube",
+    "a virtual machine network": r"virbr|vnet\d|vme?net|vmware virtual|vboxnet|virtualbox|hyper-v virtual|bridge1\d\d",
+    "a tunnel": r"u?tun|tap|wg|wireguard|wintun|tailscale|zt[a-z0-9]{8}|zerotier|feth\d|ppp|sit\d|ipsec\d|cscotun|"
+    r"cisco (anyconnect|secure client)|openvpn",
+    "a link between Apple devices": r"awdl\d|llw\d|anpi\d",
+}
 # Usual names of physical cards. Containers also use them for their uplink, whatever its type.
 _ORDINARY = re.compile(r"eth\d|en[a-z]?\d|enx|wl[a-z]*\d|wlx|em\d|p\d+p\d|bond\d|lan\d|usb\d", re.IGNORECASE)
 
@@ -77,7 +79,7 @@ def virtual(name: str, device: Device = UNKNOWN) -> str:
         return ""
     if _ORDINARY.match(name):
         return ""
-    by_name = next((what for pattern, what in _VIRTUAL if pattern.match(name)), "")
+    by_name = next((what for what, pattern in _VIRTUAL.items() if re.match(pattern, name, re.IGNORECASE)), "")
     if device.bridge and device.ports and not all(virtual(*port) for port in device.ports):
         return ""
     if by_name:

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from meshnode.errors import TransportError
 from meshnode.net.host.system_commands import ToolRunner, run_tool
 from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, Wired
+from meshnode.net.host.windows_adapters import ethernet_adapters
 
 COMMAND = ("netsh", "wlan", "show", "interfaces")
 NOT_JOINED = "netsh reports no connected network"
@@ -25,7 +26,9 @@ async def read_windows(interfaces: Iterable[str], *, run: ToolRunner = run_tool)
     try:
         joined = parse_joined_untrusted(await run(COMMAND), _console_encoding())
     except TransportError as error:
-        return {name: Unknown(str(error)) for name in interfaces}
+        # It fails without the location permission, and on a machine that has no Wi-Fi service.
+        wired = ethernet_adapters()
+        return {name: Wired() if name in wired else Unknown(str(error)) for name in interfaces}
     return {name: joined.get(name, Wired()) for name in interfaces}
 
 

@@ -140,6 +140,14 @@ def test_bridge_equality_ignores_its_ports() -> None:
         ("virbr0", UNKNOWN, "a virtual machine network, judging by its name"),
         ("utun3", UNKNOWN, "a tunnel, judging by its name"),
         ("ztabcdefgh", UNKNOWN, "a tunnel, judging by its name"),
+        ("Hyper-V Virtual Ethernet Adapter #2", UNKNOWN, "a virtual machine network, judging by its name"),
+        ("Microsoft Hyper-V Network Adapter", UNKNOWN, ""),  # a guest's only card
+        ("Cisco AnyConnect Virtual Miniport Adapter for Windows x64", UNKNOWN, "a tunnel, judging by its name"),
+        ("ZeroTier Virtual Port", UNKNOWN, "a tunnel, judging by its name"),
+        ("feth1234", UNKNOWN, "a tunnel, judging by its name"),
+        ("awdl0", UNKNOWN, "a link between Apple devices, judging by its name"),
+        ("bridge100", UNKNOWN, "a virtual machine network, judging by its name"),
+        ("bridge0", UNKNOWN, ""),  # Thunderbolt
         ("ppp0", UNKNOWN, "a tunnel, judging by its name"),
     ],
     ids=str,

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import TransportError
-from meshnode.net.host import wifi_linux, wifi_macos, wifi_windows
+from meshnode.net.host import wifi_linux, wifi_macos, wifi_windows, windows_adapters
 from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired, blocked_reasons, shown
 
 TRUSTED = frozenset({b"Home Wi-Fi", "Büro".encode()})
@@ -214,3 +215,11 @@ async def test_localized_netsh_output_is_parsed() -> None:
     assert found == {"USB #2": Wifi(None, wifi_windows.NOT_JOINED), "Realtek": CABLE}
     failing, _ = answering(TransportError("netsh exited with code 1"))
     assert await wifi_windows.read_windows(["Realtek"], run=failing) == {"Realtek": ODD}
+
+
+async def test_ethernet_stays_wired_when_netsh_is_denied(monkeypatch):
+    adapters = [SimpleNamespace(nice_name="Cable", index=1), SimpleNamespace(nice_name="Radio", index=2)]
+    monkeypatch.setattr(windows_adapters.ifaddr, "get_adapters", lambda: adapters)
+    monkeypatch.setattr(windows_adapters, "_interface_type", {1: 6, 2: 71}.get)
+    denied, _ = answering(TransportError("netsh exited with code 1"))
+    assert await wifi_windows.read_windows(["Cable", "Radio"], run=denied) == {"Cable": CABLE, "Radio": ODD}
