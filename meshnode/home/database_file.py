@@ -25,7 +25,8 @@ from meshnode.store.sqlite.reader import Reader
 from meshnode.store.tables import adopted_files
 from meshnode.util.file_guard import is_open_database
 from meshnode.util.file_locks import lock_files
-from meshnode.util.private_files import open_file
+from meshnode.util.private_files import create_private_file, open_file
+from meshnode.util.sqlite_uri import sqlite_uri
 
 if TYPE_CHECKING:  # read-only commands do not load libsodium
     from meshnode.model.site import SiteKey
@@ -135,11 +136,14 @@ def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_onl
     """
     place = home if isinstance(home, Home) else Home(home if home is not None else default_home())
     place.refuse_empty()
-    file = next(map(DatabaseFile, adopted_paths(place, primary=True)), None) or database_of(place)
-    target = f"{file.path.absolute().as_uri()}?mode={'ro' if read_only else 'rw'}"
+    adopted = next(map(DatabaseFile, adopted_paths(place, primary=True)), None)
+    file = adopted or database_of(place)
+    target = sqlite_uri(file.path, "ro" if read_only else "rw")
     try:
         opened = connect(file.sqlite, target, file.key, uri=True)
         opened.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
+        if adopted is None:
+            connection.defer_checkpoints(opened)
     except file.sqlite.DatabaseError as error:
         raise unreadable_error(file.path, error, file.key) from error
     return opened
@@ -161,7 +165,7 @@ def create_private(path: Path) -> None:
     An existing file is not opened: closing it would drop the locks of the application's connections.
     """
     try:
-        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
+        create_private_file(path).close()
     except FileExistsError:
         return
     except OSError as error:

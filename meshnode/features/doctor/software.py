@@ -6,7 +6,7 @@ import asyncio
 import platform
 import sqlite3
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from importlib import metadata
 
@@ -15,12 +15,19 @@ from meshnode.errors import MeshError
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, or_passed, warned
 from meshnode.home.database_file import adopted_paths
+from meshnode.store.sqlite.connection import UPGRADE_SQLITE, version_problem
+from meshnode.store.sqlite.id_maps import TableNumbers
 
-TESTED = ((3, 11), (3, 13))  # oldest and newest tested Python
+TESTED = ((3, 11), (3, 14))  # oldest and newest tested Python
 # The WAL-reset bug (sqlite.org/wal.html): a write concurrent with a checkpoint can corrupt the database.
 WAL_RESET_FIXED = ((3, 44, 6), (3, 50, 7))  # first fixed release of each older series
 WAL_RESET_FIXED_FROM = (3, 51, 3)
 PACKAGES = ("aioquic", "zeroconf", "PyNaCl", "cryptography", "cbor2", "blake3", "pycose", "starlette", "uvicorn")
+_OTHER_TABLES = (
+    (
+    "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'meshnode_*' AND name NOT GLOB 'sqlite_*'"
+)
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,13 +50,19 @@ async def probe_versions(context: DiagnosticContext) -> VersionFacts:
         sqlite.sqlite_version_info,
         metadata.version("meshnode"),
         await asyncio.to_thread(lambda: tuple((name, _version(name)) for name in PACKAGES)),
-        bool(context.config.database) or await asyncio.to_thread(_has_adopted_files, context),
+        bool(context.config.database) or await asyncio.to_thread(_has_other_writer, context),
     )
 
 
-def _has_adopted_files(context: DiagnosticContext) -> bool:
+def _has_other_writer(context: DiagnosticContext) -> bool:
+    """Return whether a file is adopted, or the node's database has a table that an application writes itself."""
     with suppress(MeshError, OSError):  # the `database` check reports it
-        return bool(adopted_paths(context.home))
+        if adopted_paths(context.home):
+            return True
+        if context.founded:
+            with closing(context.database().reader()) as reader, reader.snapshot() as tx:
+                replicated = {entry.text for entry in TableNumbers().known(tx)}
+                return any(name not in replicated for (name,) in tx.execute(_OTHER_TABLES).fetchall())
     return False
 
 
@@ -76,7 +89,9 @@ def _versions(facts: VersionFacts) -> Iterator[FindingView]:
         first, last = _text(TESTED[0]), _text(TESTED[1])
         found = f"meshnode is not tested on Python {_text(facts.python)}"
         yield warned("versions", found, f"use Python {first} to {last}")
-    if facts.shared and not _reset_safely(facts.sqlite):
+    if problem := version_problem(facts.sqlite):
+        yield failed("versions", problem, UPGRADE_SQLITE)
+    elif facts.shared and not _reset_safely(facts.sqlite):
         found = (
             f"an application shares a database, and the WAL-reset bug in SQLite {_text(facts.sqlite)} can corrupt "
             "it when two programs write at once"

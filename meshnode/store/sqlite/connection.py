@@ -17,9 +17,13 @@ from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
+from meshnode.util.sqlite_uri import sqlite_uri
 
 KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
+UPGRADE_SQLITE: Final = "use a newer Python build, such as one from python.org, uv or conda-forge"
+_OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
+_DEFERRED_CHECKPOINT_PAGES: Final = 16_000
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
 
 _Inode = tuple[int, int]
@@ -43,7 +47,7 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
     if _inode(path) in _encrypted_here:
         return True
     try:
-        with closing(sqlite.connect(f"{path.absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
+        with closing(sqlite.connect(sqlite_uri(path, "ro", immutable=True), uri=True)) as connection:
             connection.execute("PRAGMA schema_version").fetchone()
     except sqlite.DatabaseError as error:
         name = getattr(error, "sqlite_errorname", "")
@@ -56,10 +60,12 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
 def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) -> Any:
     """Open a connection with a DB-API module. `key` is None for an unencrypted file.
 
-    Raises the module's DatabaseError if the file cannot be read.
+    Raises the module's DatabaseError if the file cannot be read, and StoreError if the module is too old.
     """
+    if problem := version_problem(sqlite.sqlite_version_info):
+        raise StoreError(f"{problem}: {UPGRADE_SQLITE}")
     if key is None:
-        return sqlite.connect(target, **options)
+        return flush_fully(sqlite.connect(target, **options))
     connection = sqlite.connect(target, factory=_tracked_connection_class(sqlite), **options)
     try:
         connection.execute("PRAGMA cipher_log_level = NONE")  # SQLCipher logs to stderr by default
@@ -71,7 +77,29 @@ def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) 
     except BaseException:
         connection.close()
         raise
+    return flush_fully(connection)
+
+
+def version_problem(version: tuple[int, ...]) -> str:
+    """Return why a version of SQLite cannot be used, or an empty string."""
+    found, needed = (".".join(map(str, each)) for each in (version, _OLDEST_SQLITE))
+    return f"this Python has SQLite {found}, and meshnode needs {needed} or later" if version < _OLDEST_SQLITE else ""
+
+
+def flush_fully(connection: Any) -> Any:
+    """Make a connection's syncs flush the drive's cache, which `fsync` does not on macOS. Return the connection."""
+    connection.execute("PRAGMA fullfsync = ON")
+    connection.execute("PRAGMA checkpoint_fullfsync = ON")
     return connection
+
+
+def defer_checkpoints(connection: Any) -> None:
+    """Leave checkpoints to the program that owns the database, unless it has let the WAL grow large.
+
+    SQLite's WAL-reset bug needs a checkpoint that starts after another has copied the whole WAL. That cannot happen
+    while a single connection checkpoints, right after its own commits.
+    """
+    connection.execute(f"PRAGMA wal_autocheckpoint = {_DEFERRED_CHECKPOINT_PAGES}")
 
 
 class _Tracked:

@@ -231,7 +231,8 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
     "a long WAL": (database.evaluate_wal, replace(WAL, bytes=database.WAL_LONG_BYTES + 1), "warn", "close programs"),
     "a long WAL at rest": (database.evaluate_wal, replace(WAL, bytes=2**40, running=False), "warn", "start the node"),
     "a package gone": (software.evaluate_versions, replace(VERSIONS, packages=(("zeroconf", ""),)), "fail", "zeroconf"),
-    "another Python": (software.evaluate_versions, replace(VERSIONS, python=(3, 14, 0)), "warn", "3.11 to 3.13"),
+    "another Python": (software.evaluate_versions, replace(VERSIONS, python=(3, 15, 0)), "warn", "3.11 to 3.14"),
+    "an old SQLite": (software.evaluate_versions, replace(VERSIONS, sqlite=(3, 36, 0)), "fail", "3.37"),
     "an old SQLite of two": (
         software.evaluate_versions,
         replace(VERSIONS, sqlite=(3, 51, 2), shared=True),

@@ -180,9 +180,7 @@ async def test_a_peer_that_has_quit_does_not_stop_the_others():
 @pytest.mark.parametrize(("system", "advice"), [("darwin", True), ("linux", False)])
 async def test_a_dial_that_cannot_be_sent_names_the_cause_and_not_a_firewall(system, advice, monkeypatch):
     async with station(ALICE) as alice:
-        unreachable = Mock(
-            **{"send.side_effect": OSError(errno.EHOSTUNREACH, "No route to host"), "pin.return_value": []}
-        )
+        unreachable = Mock(send=Mock(side_effect=OSError(errno.EHOSTUNREACH, "No route to host")), pin=lambda _: [])
         monkeypatch.setattr(alice.endpoint._socket, "_sources", unreachable)
         monkeypatch.setattr(socket_errors, "sys", SimpleNamespace(platform=system))
         with pytest.raises(TransportError, match="sending failed: No route to host") as failure:

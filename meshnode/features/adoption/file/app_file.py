@@ -10,8 +10,10 @@ from typing import Any, Final, NamedTuple
 
 from meshnode.errors import BusyError, NotFoundError, StoreError
 from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.store.sqlite.connection import defer_checkpoints, flush_fully
 from meshnode.store.sqlite.database import UnreadableText, read_text
 from meshnode.store.tables.adopted_files import Position
+from meshnode.util.sqlite_uri import sqlite_uri
 
 NOTES: Final = "meshnode_notes"
 POSITION: Final = "meshnode_position"
@@ -59,10 +61,11 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
     try:
-        uri = f"{path.absolute().as_uri()}?mode=rw"
-        with closing(sqlite3.connect(uri, uri=True, timeout=busy_s, isolation_level=None)) as db:
+        with closing(sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=busy_s, isolation_level=None)) as db:
             db.text_factory = read_text
             db.execute("PRAGMA foreign_keys = OFF")
+            flush_fully(db)
+            defer_checkpoints(db)
             yield db
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
