@@ -26,6 +26,7 @@ from meshnode.features.replication.network import Network
 from meshnode.features.retention.maintenance import follow_purges, run_maintenance
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
+from meshnode.home import location
 from meshnode.home.app_home import app_home
 from meshnode.home.config import Config
 from meshnode.home.default_path import default_home
@@ -230,6 +231,7 @@ class Node(LocalNode):
         self._runtime.home = self.home.reloaded()
         finish_renewal(self.home)
         check_not_moved(self.home)
+        location.warn_if_unsafe(self.home.path)
         return self.home.site_key()
 
     async def _open(self, *, online: bool = True) -> None:

@@ -38,6 +38,7 @@ class LogEvent(StrEnum):
     CONFIG_RELOADED = "config-reloaded"  # changed, restart_required
     CONFIG_REFUSED = "config-refused"  # ERROR: the previous settings stay in effect: reason
     PORT_REFUSED = "port-refused"  # WARNING: a configured port could not be opened: port, reason
+    UNSAFE_HOME = "unsafe-home"  # WARNING: the home is on a network file system or in a synced folder: reason, advice
     RETIRED = "retired"  # WARNING: this device is no longer a member: reason
     COLUMN_TYPE = "column-type"  # WARNING: a table was given a type that SQLite treats as numeric: table, reason
     WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, reason

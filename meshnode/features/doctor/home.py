@@ -13,6 +13,7 @@ from meshnode.api.views.doctor import FindingView
 from meshnode.errors import ConfigError
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, or_passed, passed, warned
+from meshnode.home import location
 from meshnode.home.config_file import load_config
 from meshnode.home.directory import IMPORT, JOINING, Home
 
@@ -44,6 +45,7 @@ class HomeFacts:
     user: int = 0  # the effective user id
     modes: bool = True  # whether this system has modes and owners
     files: tuple[FileFacts, ...] = ()
+    risk: str = ""  # why its location is unsafe
 
 
 def probe_home(context: DiagnosticContext) -> HomeFacts:
@@ -71,6 +73,7 @@ def probe_home(context: DiagnosticContext) -> HomeFacts:
         user=os.geteuid() if os.name == "posix" else 0,
         modes=os.name == "posix",
         files=tuple(file for file in files if file is not None),
+        risk=location.location_risk(home.path),
     )
 
 
@@ -114,6 +117,8 @@ def evaluate_home(facts: HomeFacts) -> list[FindingView]:
     if not facts.is_folder:
         return [failed("home", f"{facts.path} is not a folder", "choose another --home, or move that file away")]
     found = list(_access(facts))
+    if facts.risk:
+        found.append(warned("home", facts.risk, location.ADVICE))
     if facts.begun:
         found.append(failed("home", f"the setup of {facts.path} was not finished", _RESUME_ADVICE[facts.begun]))
     elif not facts.founded:
