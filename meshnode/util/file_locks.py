@@ -92,7 +92,9 @@ def lock_files(database: Path) -> FileLocks | None:
 def is_locked(path: Path) -> bool:
     """Return whether a connection holds a lock on this file. Without OFD locks, only other processes are seen."""
     if sys.platform == "win32":
-        return False  # Windows refuses to rename an open database anyway
+        from meshnode.util.windows.sharing import is_open_for_writing
+
+        return is_open_for_writing(path)
     if not path.is_file():
         return False
     if not HAS_OFD_LOCKS:

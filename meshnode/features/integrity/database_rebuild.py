@@ -32,6 +32,7 @@ from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Database
 from meshnode.store.tables.manifest import Manifest
 from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_locks import is_locked
 from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 
@@ -78,6 +79,8 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
 
     `marker` is a table that tells the database from a new one that an application has created at its path.
     """
+    if sys.platform == "win32" and is_locked(path):
+        raise _busy(path)
     try:
         with ExitStack() as stack:
             old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
@@ -155,9 +158,13 @@ def _lock(file: BinaryIO, path: Path) -> None:
     try:
         fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, _LOCK_BYTES, _LOCK_OFFSET)
     except OSError as error:
-        raise BusyError(
-            f"another program has the database {path} open: close it, then run `meshnode check --repair` again"
-        ) from error
+        raise _busy(path) from error
+
+
+def _busy(path: Path) -> BusyError:
+    return BusyError(
+        f"another program has the database {path} open: close it, then run `meshnode check --repair` again"
+    )
 
 
 def _keep(old: BinaryIO | None, path: Path, folder: Path) -> None:
