@@ -110,10 +110,10 @@ def _read(path: Path) -> bytes | None:
     try:
         with open_file(path) as file:
             data = file.read(CONFIG_BYTES + 1)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError) as error:  # Windows raises the first for both
+        if isinstance(error, NotADirectoryError) or any(map(os.path.isfile, path.parents)):
+            raise ConfigError(f"{path.parent} is not a folder; choose a folder as the node's home") from error
         return None
-    except NotADirectoryError as error:
-        raise ConfigError(f"{path.parent} is not a folder; choose a folder as the node's home") from error
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
     if len(data) > CONFIG_BYTES:
