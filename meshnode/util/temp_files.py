@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from meshnode.util.private_files import create_private_file
 
 _PREFIX: Final = ".meshnode-draft."
 _TEMP_NAME: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
@@ -24,7 +27,7 @@ class TempFile:
         _sweep(folder)
         for _ in range(_TRIES):
             self.path = folder / f"{_PREFIX}{os.urandom(8).hex()}"
-            self.file = os.fdopen(os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+            self.file = create_private_file(self.path)
             _lock(self.file.fileno(), wait=True)  # waits for any process that is removing it
             if self.path.exists():
                 return
@@ -59,10 +62,10 @@ def _remove_if_abandoned(path: Path) -> None:
 
 def _lock(descriptor: int, *, wait: bool) -> bool:
     """Lock a file until it is closed. Return False if it is already locked or locks are unsupported."""
-    try:
-        import fcntl  # absent on Windows
-    except ImportError:
+    if sys.platform == "win32":
         return False
+    import fcntl
+
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
     except OSError:

@@ -29,7 +29,9 @@ from meshnode.home.output_file import check_output_path
 from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
-from meshnode.util.private_files import open_file, sync_folder
+from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_replace import replace_file
+from meshnode.util.private_files import create_private_file, open_file, sync_folder
 
 
 def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
@@ -113,7 +115,7 @@ def _rename(home: Home, temporary: Path, file: Path) -> None:
             home,
             MoveMarker(file=str(file), draft=str(temporary), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}"),
         )
-        temporary.rename(file)
+        replace_file(temporary, file)
     except BaseException:
         if not file.exists():
             clear_move_marker(home)
@@ -129,8 +131,8 @@ def _check_not_copy(home: Home, key: SiteKey) -> None:
 
 
 def _write(temporary: Path, chunks: Iterator[bytes]) -> None:
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with create_private_file(temporary) as file:
         file.writelines(chunks)
         file.flush()
-        os.fsync(file.fileno())
+        sync_to_disk(file.fileno())
     sync_folder(temporary.parent)  # after a crash, the temporary file's presence shows that the device did not move

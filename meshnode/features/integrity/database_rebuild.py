@@ -11,6 +11,7 @@ import io
 import os
 import secrets
 import shutil
+import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -30,6 +31,9 @@ from meshnode.runtime.storage import environment
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Database
 from meshnode.store.tables.manifest import Manifest
+from meshnode.util.disk_sync import sync_to_disk
+from meshnode.util.file_locks import is_locked
+from meshnode.util.file_replace import replace_file
 from meshnode.util.private_files import sync_folder
 
 _SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
@@ -75,6 +79,8 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
 
     `marker` is a table that tells the database from a new one that an application has created at its path.
     """
+    if sys.platform == "win32" and is_locked(path):
+        raise _busy(path)
     try:
         with ExitStack() as stack:
             old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
@@ -116,7 +122,7 @@ def rescue_unlinked(database: Database) -> bool:
         return False
     with database.snapshot() as tx:
         tx.execute("PRAGMA query_only = ON")  # the copy would not have a later write
-    copy.replace(_sibling(database.path, ".rescued"))
+    replace_file(copy, _sibling(database.path, ".rescued"))
     sync_folder(copy.parent)
     return True
 
@@ -124,7 +130,7 @@ def rescue_unlinked(database: Database) -> bool:
 def relink(path: Path) -> None:
     """Move the copy that `rescue_unlinked` made into place."""
     _remove(path)
-    _sibling(path, ".rescued").replace(path)
+    replace_file(_sibling(path, ".rescued"), path)
     sync_folder(path.parent)
 
 
@@ -145,16 +151,20 @@ def _remove(path: Path) -> None:
 
 def _lock(file: BinaryIO, path: Path) -> None:
     """Exclude other SQLite connections, which would go on writing to the replaced file."""
-    if os.name != "posix":
+    if sys.platform == "win32":
         return  # Windows refuses to remove an open file
     import fcntl
 
     try:
         fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, _LOCK_BYTES, _LOCK_OFFSET)
     except OSError as error:
-        raise BusyError(
-            f"another program has the database {path} open: close it, then run `meshnode check --repair` again"
-        ) from error
+        raise _busy(path) from error
+
+
+def _busy(path: Path) -> BusyError:
+    return BusyError(
+        f"another program has the database {path} open: close it, then run `meshnode check --repair` again"
+    )
 
 
 def _keep(old: BinaryIO | None, path: Path, folder: Path) -> None:
@@ -181,7 +191,7 @@ def _copy(source: BinaryIO, path: Path) -> None:
                 block = bytes(_BLOCK_BYTES)
             target.write(block)
         target.flush()
-        os.fsync(target.fileno())
+        sync_to_disk(target.fileno())
 
 
 def _reading(path: Path) -> BinaryIO:
@@ -196,7 +206,7 @@ def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> Sal
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
         try:
             report = fill(pages, draft)
-            draft.replace(ready)
+            replace_file(draft, ready)
         finally:
             _remove(draft)
     return report
@@ -227,7 +237,7 @@ def _install(old: BinaryIO | None, path: Path) -> None:
     ready = _sibling(path, ".rebuilt")
     if old is not None:
         shutil.copymode(path, ready)
-        if os.name == "posix":
+        if sys.platform != "win32":
             with suppress(PermissionError):
                 os.chown(ready, path.stat().st_uid, path.stat().st_gid)
         else:
@@ -236,5 +246,5 @@ def _install(old: BinaryIO | None, path: Path) -> None:
     if old is not None and not old.closed and not os.fstat(old.fileno()).st_nlink:
         old.seek(0)
         old.write(bytes(_BLOCK_BYTES))  # a program waiting for the lock must fail, not write to the unlinked file
-    ready.replace(path)
+    replace_file(ready, path)
     sync_folder(path.parent)
