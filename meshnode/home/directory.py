@@ -78,7 +78,7 @@ class Home:
         """Whether a mesh was created or joined here, even if some files have been lost since."""
         traces = (self.incarnation_path, self.site_key_path, self.path / DATABASE)
         try:
-            return not self.unfinished_path.exists() and any(path.exists() for path in traces)
+            return not _exists(self.unfinished_path) and any(map(_exists, traces))
         except OSError as error:
             raise ConfigError(
                 f"cannot access {self.path}: {error.strerror}; "
@@ -318,3 +318,12 @@ def choose_port(home: Home) -> int:
                 continue
             return int(probe.getsockname()[1])
     raise ConfigError("no UDP port is free on this device")
+
+
+def _exists(path: Path) -> bool:
+    """Return whether a file exists. Raises OSError if that is unknown, which `Path.exists` hides from Python 3.14."""
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        return False
+    return True
