@@ -67,7 +67,8 @@ def key_survives(value: KeyValue, affinity: Affinity, *, strict: str | None, row
         return True
     if affinity is Affinity.BLOB:
         return strict != "BLOB"
-    return strict is None and not reads_as_number(str(value))
+    # Newer versions of SQLite ignore what follows a NUL, and devices must agree whichever they have.
+    return strict is None and not reads_as_number(str(value).partition("\0")[0])
 
 
 def strict_accepts(value: Scalar, strict: str) -> bool:
