@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshnode.store.tables.affinity import affinity_of, key_survives, strict_accepts
+from meshnode.store.tables.affinity import Affinity, affinity_of, key_survives, reads_as_number, strict_accepts
 
 DECLARED = ["", "TEXT", "VARCHAR(20)", "INTEGER", "INT", "BIGINT", "REAL", "DOUBLE", "FLOAT", "NUMERIC", "DECIMAL(5,2)"]
 DECLARED += ["BLOB", "BOOLEAN", "DATE", "CHARINT", "FLOATING POINT", "STRING", "clob", "any"]
@@ -52,12 +52,22 @@ def _same(left: Any, right: Any) -> bool:
     return type(left) is type(right) and left == right
 
 
+def _is_right(predicted: bool, happened: bool, value: Any) -> bool:
+    """Versions of SQLite differ on a number followed by NUL, so there the prediction may only refuse too much."""
+    is_disputed = isinstance(value, str) and "\0" in value and reads_as_number(value.partition("\0")[0])
+    return not predicted if is_disputed and predicted != happened else predicted == happened
+
+
+def test_a_number_followed_by_nul_is_no_key_in_a_numeric_column() -> None:
+    assert not key_survives("12\0x", Affinity.INTEGER, strict=None, rowid=False)
+
+
 @settings(deadline=None)
 @given(keys, st.integers(0, len(DECLARED) - 1))
 def test_keys_in_ordinary_tables(database: sqlite3.Connection, value: Any, number: int) -> None:
     taken, found = _stored(database, f"plain_{number}", value)
     affinity = affinity_of(DECLARED[number], strict=False)
-    assert key_survives(value, affinity, strict=None, rowid=False) == (taken and _same(found, value))
+    assert _is_right(key_survives(value, affinity, strict=None, rowid=False), taken and _same(found, value), value)
 
 
 @settings(deadline=None)
@@ -81,4 +91,4 @@ def test_keys_that_are_the_rowid(database: sqlite3.Connection, value: Any) -> No
 @given(values, st.sampled_from(STRICT))
 def test_values_in_strict_tables(database: sqlite3.Connection, value: Any, declared: str) -> None:
     taken, _ = _stored(database, f"strict_{declared}", value)
-    assert strict_accepts(value, "INTEGER" if declared == "INT" else declared) == taken
+    assert _is_right(strict_accepts(value, "INTEGER" if declared == "INT" else declared), taken, value)
