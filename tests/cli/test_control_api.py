@@ -272,7 +272,7 @@ async def test_loopback_and_token_replace_an_unavailable_unix_socket(
         ("put", b'{"table": 7}', 400, "table"),
         ("put", b'{"table": "t", "key": {"id": NaN}, "columns": {}}', 400, "NaN"),
         ("put", b"[" * 100_000, 400, "nested"),
-        ("set-config", b'{"values": {"peers": ' + b"[" * 900 + b"]" * 900 + b"}}", 400, "nested"),
+        ("set-config", b'{"values": {"peers": ' + b"[" * 2000 + b"]" * 2000 + b"}}", 400, "nested"),
         ("events", b'{"after": 9223372036854775808}', 400, "`$.after`"),
         ("acknowledge", b'{"ids": [-9223372036854775809]}', 400, "`$.ids[0]`"),
         ("conflicts", b'{"table": "\\ud800"}', 400, "not valid Unicode"),

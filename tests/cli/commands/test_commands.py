@@ -358,7 +358,7 @@ async def test_internal_error_shows_a_traceback_only_in_debug_mode(
     def fault(_arguments: list[str]) -> int:
         raise ZeroDivisionError("by\nzero")
 
-    monkeypatch.setattr(main, "_run", fault)
+    monkeypatch.setattr(main, "parsed", fault)
     monkeypatch.delenv("MESHNODE_DEBUG", raising=False)
     assert main.main([]) == 1
     (line,) = capsys.readouterr().err.splitlines()
