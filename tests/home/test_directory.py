@@ -195,7 +195,7 @@ def test_a_policy_is_changed_in_the_file_and_nothing_else_is(
     written = "# mine\nname = 'desk'\n\nscope = ['main.*']  # why\n#replay_budget_days=1\n"
     home.config_path.write_text(written)
     config = home.change_setting(setting, value)
-    kept = home.config_path.read_text().splitlines()
+    kept = home.config_path.read_text(encoding="utf-8").splitlines()
     assert any(each.startswith(line) for each in kept)
     assert any(each.endswith("  # why") for each in kept)
     assert [each for each in kept if setting not in each] == [
@@ -203,7 +203,7 @@ def test_a_policy_is_changed_in_the_file_and_nothing_else_is(
     ]
     assert load_config(home.config_path) == config == home.config
     home.change_setting(setting, value)
-    assert home.config_path.read_text().splitlines() == kept
+    assert home.config_path.read_text(encoding="utf-8").splitlines() == kept
 
 
 def test_a_policy_in_a_home_without_settings_gets_a_file(home: Home) -> None:
@@ -227,13 +227,13 @@ def test_an_invalid_policy_changes_nothing(home: Home, setting: str, value: obje
     home.config_path.write_text("name = 'desk'\n")
     with pytest.raises(ConfigError, match=says):
         home.change_setting(setting, value)
-    assert home.config_path.read_text() == "name = 'desk'\n"
+    assert home.config_path.read_text(encoding="utf-8") == "name = 'desk'\n"
 
 
 def test_a_setting_over_several_lines_is_changed_as_one(home: Home) -> None:
     home.config_path.write_text("scope = [\n  'main.notes',  # why\n]\nport = 1\n")
     home.change_setting("scope", [])
-    assert home.config_path.read_text() == "scope = []\nport = 1\n"
+    assert home.config_path.read_text(encoding="utf-8") == "scope = []\nport = 1\n"
 
 
 async def test_the_lock_names_its_holder(home: Home) -> None:
@@ -274,7 +274,7 @@ async def test_the_lock_of_a_killed_process_is_free(home: Home) -> None:
         sys.executable, "-c", code, str(home.lock_path), stdin=pipe, stdout=pipe
     )
     assert process.stdout is not None
-    assert await process.stdout.readline() == b"True\n"
+    assert await process.stdout.readline() == f"True{os.linesep}".encode()
     holder = holder_of(home.lock_path)
     assert holder is not None
     assert (holder.pid, holder.verb) == (process.pid, "up")

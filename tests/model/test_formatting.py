@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from random import Random
 
 from meshnode.model.formatting import clock_text, did_you_mean, key_text, pluralize, time_text
@@ -12,7 +12,7 @@ def test_time_text_matches_the_calendar() -> None:
     pick = Random(7)
     known = [0, -1, -62_135_596_800_000, 253_402_300_799_999, 951_782_400_000, 1_709_164_799_999]
     for ms in known + [pick.randrange(-62_135_596_800_000, 253_402_300_800_000) for _ in range(2000)]:
-        time = datetime.fromtimestamp(ms // 1000, UTC).replace(microsecond=ms % 1000 * 1000)
+        time = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=ms)
         assert time_text(ms) == time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     assert (time_text(2**63), time_text(-(2**60))) == (str(2**63), str(-(2**60)))
 

@@ -72,7 +72,9 @@ async def test_a_failed_start_releases_the_home(tmp_path: Path) -> None:
 
 async def test_a_second_node_on_one_home_names_the_holder(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
-        with pytest.raises(BusyError, match=rf"process {os.getpid()} \(an embedded Node\) is using the node in .*/n;"):
+        with pytest.raises(
+            BusyError, match=rf"process {os.getpid()} \(an embedded Node\) is using the node in .*[/\\]n;"
+        ):
             async with Node(tmp_path / "n", config=loopback(), patience_s=0.1):
                 pass
         await add_notes(node)  # the first node is unaffected

@@ -110,7 +110,7 @@ async def test_misuse_errors_name_the_fix(tmp_path: Path) -> None:
     with pytest.raises(ClosedError, match="enter the node first"):
         await early.put("t", {"id": "a"}, {})
     async with early as node:
-        with pytest.raises(BusyError, match=r"is using the node in .*/n; "):
+        with pytest.raises(BusyError, match=r"is using the node in .*[/\\]n; "):
             await _enter(Node.open(tmp_path / "n", patience_s=0.0))
         await node.add_table("t", {"id": "TEXT"}, {"n": "INTEGER"})
         table = node.table("t")

@@ -77,7 +77,7 @@ async def test_reinitializing_keeps_application_tables(tmp_path: Path) -> None:
     database = tmp_path / "app.db"
     query(database, "CREATE TABLE own (a)")
     (tmp_path / "home").mkdir()
-    (tmp_path / "home" / "config.toml").write_text(f'database = "{database}"\n')
+    (tmp_path / "home" / "config.toml").write_text(f'database = "{database.as_posix()}"\n')
     home = await founded(tmp_path / "home")
     site = query(database, "SELECT value FROM meshnode_meta WHERE name = 'mesh_id'")
     home.unfinished_path.touch()

@@ -284,7 +284,7 @@ async def test_missing_unfinished_or_non_folder_home_is_reported(tmp_path: Path)
     assert not (tmp_path / "none").exists()
     (tmp_path / "file").write_text("")
     (tmp_path / "begun").mkdir(mode=0o700)
-    (tmp_path / "begun" / "unfinished").write_text("joining\n")
+    (tmp_path / "begun" / "unfinished").write_bytes(b"joining\n")
     assert "`meshnode join INVITE` again" in of(await diagnose_offline(tmp_path / "begun"), "home")[1]
     assert "not a folder" in of(await diagnose_offline(tmp_path / "file"), "home")[1]
 
