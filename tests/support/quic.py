@@ -21,6 +21,7 @@ from aioquic.tls import Epoch, SessionTicket, load_pem_private_key, load_pem_x50
 from meshnode.errors import CloseCode
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import ALPN_SYNC, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
+from support.datagrams import datagram_endpoint
 
 CERTS = Path(__file__).parents[2] / "certs"
 MESH = bytes(range(16))
@@ -269,8 +270,7 @@ async def bare_client(
         configuration=configuration or bare_configuration(fixture, **changes),
         session_ticket_handler=None if tickets is None else tickets.append,
     )
-    loop = asyncio.get_running_loop()
-    transport, peer = await loop.create_datagram_endpoint(lambda: Bare(quic), local_addr=(local, 0))
+    transport, peer = await datagram_endpoint(lambda: Bare(quic), local_addr=(local, 0))
     try:
         peer.connect(("127.0.0.1", port), transmit=transmit)
         yield peer
@@ -300,8 +300,7 @@ async def bare_server(
         accepted.append(Bare(quic))
         return accepted[-1]
 
-    loop = asyncio.get_running_loop()
-    transport, server = await loop.create_datagram_endpoint(
+    transport, server = await datagram_endpoint(
         lambda: QuicServer(
             configuration=configuration,
             create_protocol=accept,

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
+from support.datagrams import datagram_endpoint
+
 Address = tuple[str, int]
 HOST = "127.0.0.1"
 
@@ -63,8 +65,7 @@ class Relay:
         self._back.close()
 
     async def _bind(self, received: Callable[[bytes, Address], None]) -> asyncio.DatagramTransport:
-        loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_datagram_endpoint(lambda: _Protocol(received), local_addr=(HOST, 0))
+        transport, _ = await datagram_endpoint(lambda: _Protocol(received), local_addr=(HOST, 0))
         return transport
 
     def _from_dialer(self, data: bytes, address: Address) -> None:
