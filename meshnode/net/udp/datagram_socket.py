@@ -6,6 +6,7 @@ import contextlib
 import errno
 import ipaddress
 import socket
+import sys
 from collections.abc import Callable, Sequence
 
 from meshnode.errors import TransportError
@@ -158,7 +159,7 @@ class DatagramSocket:
 
     def _send_burst(self, burst: Sequence[Datagram]) -> bool:
         """Send a burst in one system call. Return False if nothing was sent."""
-        if not self._segmentation.sends or self._closed:
+        if sys.platform == "win32" or not self._segmentation.sends or self._closed:
             return False
         address = burst[0][1]
         ancillary = [segment_size(burst), *(self._sources.pin(address) if self._sources is not None else ())]
