@@ -24,9 +24,7 @@ WAL_RESET_FIXED = ((3, 44, 6), (3, 50, 7))  # first fixed release of each older 
 WAL_RESET_FIXED_FROM = (3, 51, 3)
 PACKAGES = ("aioquic", "zeroconf", "PyNaCl", "cryptography", "cbor2", "blake3", "pycose", "starlette", "uvicorn")
 _OTHER_TABLES = (
-    (
     "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'meshnode_*' AND name NOT GLOB 'sqlite_*'"
-)
 )
 
 
