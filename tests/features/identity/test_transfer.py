@@ -274,7 +274,7 @@ async def dies(place: str, count: int, what: str, home: Path, file: Path) -> Non
     [
         ("archive.seal", 1, False),
         ("moving.mark_moved", 1, False),
-        ("Path.rename", 1, False),  # marked as moved, but the file is not yet renamed
+        ("moving.replace_file", 1, False),  # marked as moved, but the file is not yet renamed
         ("moving.sync_folder", 1, False),
         ("moving.sync_folder", 2, True),
     ],
@@ -307,7 +307,7 @@ async def test_a_kill_during_export_cleanup_leaves_the_device_in_one_place(
 ) -> None:
     old, file = tmp_path / "old", tmp_path / "file"
     await device(old)
-    await dies("Path.rename", 1, "export", old, file)
+    await dies("moving.replace_file", 1, "export", old, file)
     wanted = Path.unlink
 
     def unlink(path: Path, missing_ok: bool = False) -> None:
