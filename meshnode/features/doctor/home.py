@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -71,7 +70,7 @@ def probe_home(context: DiagnosticContext) -> HomeFacts:
         folder,
         founded=home.founded,
         begun=_begun(home),
-        user=os.geteuid() if sys.platform != "win32" else 0,
+        user=os.geteuid() if hasattr(os, "geteuid") else 0,
         modes=os.name == "posix",
         files=tuple(file for file in files if file is not None),
         risk=location.location_risk(home.path),
