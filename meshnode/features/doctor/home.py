@@ -70,7 +70,7 @@ def probe_home(context: DiagnosticContext) -> HomeFacts:
         folder,
         founded=home.founded,
         begun=_begun(home),
-        user=os.geteuid() if os.name == "posix" else 0,
+        user=os.geteuid() if hasattr(os, "geteuid") else 0,
         modes=os.name == "posix",
         files=tuple(file for file in files if file is not None),
         risk=location.location_risk(home.path),
