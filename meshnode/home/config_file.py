@@ -12,6 +12,7 @@ from typing import Any
 
 from meshnode.errors import ConfigError, reason_of
 from meshnode.home.config import Config, with_settings
+from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
     ParsedConfig,
     config_text,
@@ -53,7 +54,7 @@ def read_text(path: Path) -> str | None:
     """Return the file's text, or None if it does not exist."""
     data = _read(path)
     try:
-        return None if data is None else data.decode()
+        return None if data is None else decode_config(data)
     except UnicodeDecodeError as error:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
 
@@ -72,6 +73,7 @@ def change_settings(path: Path, values: Mapping[str, Any]) -> FileChange:
 
 def replace_settings(path: Path, text: str) -> FileChange:
     """Replace the file, even an invalid one, with `text`. Raises ConfigError if `text` is invalid."""
+    text = text.removeprefix("\ufeff")  # a caller may have read the file as plain UTF-8
     parse_config_text(text)
     return _change(path, lambda original: (Config() if original is None else parse_valid_settings(original), text))
 
@@ -100,7 +102,7 @@ def _write(path: Path, original: str | None, text: str) -> None:
         raise ConfigError(f"{path} is read-only; run `chmod u+w {target}` to allow changes")
 
     def check_unchanged() -> None:
-        if _read(path) != (None if original is None else original.encode()):
+        if read_text(path) != original:
             raise _ConcurrentEditError
 
     write_private(target, text.encode(), ready=check_unchanged)

@@ -1,11 +1,14 @@
-"""Parsing, generating and editing the TOML text of the settings."""
+"""Parsing, generating and editing the TOML text of the settings.
+
+Every command reads the settings, so reading uses tomllib. tomlkit is slower to import and is loaded only for writing.
+"""
 
 from __future__ import annotations
 
 import json
 import re
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
@@ -39,15 +42,6 @@ class Fault:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class _Statement:
-    """A top-level `name = value`, which may span several lines."""
-
-    name: str
-    first: int
-    last: int
-
-
 # --- reading
 
 
@@ -74,9 +68,7 @@ def find_config_errors(text: str) -> list[Fault]:
     reasons = {name: fault for name, value in raw.items() if (fault := setting_error(name, value)) is not None}
     if not reasons:
         return []
-    lines: dict[str, int] = {}
-    for statement in _statements(text.split("\n")):
-        lines.setdefault(statement.name, statement.first + 1)
+    lines = _line_numbers(text)
     return sorted(
         (Fault(lines.get(name, 1), name, reason) for name, reason in reasons.items()), key=lambda fault: fault.line
     )
@@ -149,27 +141,19 @@ def _parsed_list(text: str) -> Any:
         return text
 
 
-def _statements(lines: list[str]) -> Iterator[_Statement]:
-    """Split valid TOML into statements, each the shortest run of lines that parses.
-
-    Entries of TOML tables are yielded too. That is harmless, because all settings precede the first table.
-    """
-    first = 0
-    while first < len(lines):
-        last, raw = first, _read(lines[first : first + 1])
-        while raw is None and last + 1 < len(lines):
-            last += 1
-            raw = _read(lines[first : last + 1])
-        if raw:
-            yield _Statement(next(iter(raw)), first, last)
+def _line_numbers(text: str) -> dict[str, int]:
+    """Return the line on which each name first appears in valid TOML. Neither library reports positions."""
+    numbers: dict[str, int] = {}
+    lines, first = text.split("\n"), 0
+    for last in range(len(lines)):
+        try:
+            statement = tomllib.loads("\n".join(lines[first : last + 1]) + "\n")
+        except (tomllib.TOMLDecodeError, RecursionError):
+            continue  # the statement continues on the next line
+        for name in statement:
+            numbers.setdefault(name, first + 1)
         first = last + 1
-
-
-def _read(lines: list[str]) -> dict[str, Any] | None:
-    try:
-        return tomllib.loads("\n".join(lines) + "\n")
-    except (tomllib.TOMLDecodeError, RecursionError):
-        return None
+    return numbers
 
 
 # --- writing
@@ -209,45 +193,26 @@ def update_config_text(text: str, values: Mapping[str, Any]) -> str:
 
 
 def _set_value(text: str, name: str, value: Any) -> str:
-    lines, fresh = text.split("\n"), f"{name} = {value_text(value)}"
-    for statement in _statements(lines):
-        if statement.name == name:
-            lines[statement.first : statement.last + 1] = [fresh + _comment(lines[statement.last], statement, name)]
-            return "\n".join(lines)
-    for at, line in enumerate(lines):
-        if _shows_default(line, name):
-            lines[at] = fresh
-            return "\n".join(lines)
-    end = len(lines) - (lines[-1] == "")
-    return "\n".join([*lines[:end], fresh, ""])
+    """Replace the setting's value, or else its commented-out default, or else append the setting."""
+    import tomlkit
+    from tomlkit.items import Comment
 
-
-def _comment(line: str, statement: _Statement, name: str) -> str:
-    """Return the trailing comment of a one-line statement, and any carriage return."""
-    if statement.first == statement.last:
-        for at, character in enumerate(line):
-            if character == "#" and _read([line[:at]]):
-                return line[len(line[:at].rstrip()) :]
-    return "\r" if line.endswith("\r") else ""
-
-
-def _shows_default(line: str, name: str) -> bool:
-    before, equals, _ = line.lstrip("# \t").partition("=")
-    return line.lstrip().startswith("#") and bool(equals) and before.strip() == name
+    document, item = tomlkit.parse(text), tomlkit.item(value)
+    if name in document:
+        document[name] = item
+        return document.as_string()
+    item.trivia.trail = "\r\n" if "\r\n" in text else "\n"
+    for at, (_, each) in enumerate(document.body):
+        if isinstance(each, Comment) and re.match(rf"[#\s]+{name}\s*=", each.trivia.comment):
+            document.body[at] = (tomlkit.key(name), item)
+            break
+    else:
+        document[name] = item
+    return document.as_string()
 
 
 def value_text(value: Any) -> str:
     """Format a value as TOML."""
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, list):
-        return "[" + ", ".join(value_text(item) for item in value) + "]"
-    if isinstance(value, str):
-        return '"' + "".join(_toml_character(character) for character in value) + '"'
-    return str(value)
+    import tomlkit
 
-
-def _toml_character(character: str) -> str:
-    if character in '"\\':
-        return "\\" + character
-    return character if character.isprintable() else f"\\U{ord(character):08x}"
+    return str(tomlkit.item(value).as_string())

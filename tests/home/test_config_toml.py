@@ -90,15 +90,13 @@ def test_a_long_invalid_value_is_truncated_in_the_error() -> None:
         ("name = 'a'", {"port": 5}, "name = 'a'\nport = 5\n"),
         ("", {"port": 5, "peers": ["a:1"]}, 'port = 5\npeers = ["a:1"]\n'),
         ("port = 1\r\n# why\r\n", {"port": 2}, "port = 2\r\n# why\r\n"),
-        ('database = """\n# port = 3\n"""\n', {"port": 4}, None),
+        ('database = """\n# port = 3\n"""\n', {"port": 4}, 'database = """\n# port = 3\n"""\nport = 4\n'),
+        ("# port = 0\r\n# why\r\n", {"port": 2, "name": "a"}, 'port = 2\r\n# why\r\nname = "a"\r\n'),
+        ("scope = [\n 'main.a',\n] # why\n", {"scope": []}, "scope = [] # why\n"),
     ],
-    ids=[str(number) for number in range(8)],
+    ids=[str(number) for number in range(10)],
 )
-def test_a_change_touches_nothing_else(before: str, values: dict[str, Any], after: str | None) -> None:
-    if after is None:
-        with pytest.raises(ConfigError, match="edit the file to set port"):
-            update_config_text(before, values)
-        return
+def test_a_change_touches_nothing_else(before: str, values: dict[str, Any], after: str) -> None:
     assert update_config_text(before, values) == after
 
 

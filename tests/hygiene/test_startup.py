@@ -21,7 +21,14 @@ WRITING = {
 }
 NETWORK = {"aioquic", "zeroconf", "cryptography", "meshnode.net.quic.endpoint", "meshnode.net.mdns.discovery"}
 SERVING = {"uvicorn", "starlette", "h11", "meshnode.control.client"}
-REST = {"rich", "platformdirs", "importlib.metadata", "prometheus_client", "meshnode.features.status.discovery_report"}
+REST = {
+    "rich",
+    "tomlkit",
+    "platformdirs",
+    "importlib.metadata",
+    "prometheus_client",
+    "meshnode.features.status.discovery_report",
+}
 DASHBOARD = {"jinja2", "markupsafe", "meshnode.control.web", "webbrowser"}
 
 

@@ -10,6 +10,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+from meshnode.home.config_encoding import decode_config
 from meshnode.home.default_path import DATABASE, default_home
 from meshnode.store.tables.completion_names import list_names
 
@@ -32,7 +33,7 @@ def completion_words(kind: str, home: str | None) -> list[str]:
 
 def _database(home: Path) -> Path:
     """Return the database path, parsing config.toml only if it mentions `database`."""
-    text = (home / "config.toml").read_text(encoding="utf-8") if (home / "config.toml").exists() else ""
+    text = decode_config((home / "config.toml").read_bytes()) if (home / "config.toml").exists() else ""
     named = ""
     if "database" in text:
         import tomllib

@@ -137,3 +137,15 @@ async def test_reload_is_confirmed_only_by_a_matching_digest(home: Path) -> None
         apply = await start("config", "apply", "-", home=home)
         out, _ = await apply.communicate(b"# nothing\n")
         assert b"did not confirm" in out
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_file_with_a_byte_order_mark_is_read_checked_and_edited(
+    home: Path, capsys: pytest.CaptureFixture[str], encoding: str
+) -> None:
+    path = home / "config.toml"
+    path.write_bytes('\ufeffname = "büro" # mine\r\n'.encode(encoding))
+    assert load_config(path).name == "büro"
+    assert said(home, capsys, "check")[0] == 0
+    assert said(home, capsys, "set", "port", "5")[0] == 0
+    assert path.read_bytes().decode() == 'name = "büro" # mine\r\nport = 5\r\n'

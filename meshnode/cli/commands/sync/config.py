@@ -22,6 +22,7 @@ from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
 from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
+from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
     find_config_errors,
     parse_config_text,
@@ -237,7 +238,7 @@ def _text(file: str) -> tuple[str, str]:
                 data = opened.read(CONFIG_BYTES + 1)
         if len(data) > CONFIG_BYTES:
             raise ConfigError(f"{file} is too large for a config file: the limit is {CONFIG_BYTES} bytes")
-        return data.decode(), "standard input" if file == "-" else file
+        return decode_config(data), "standard input" if file == "-" else file
     except OSError as error:
         raise unreadable_file(file, error) from error
     except ValueError as error:
