@@ -14,7 +14,7 @@ from typing import Final
 
 VALUE_CHARACTERS: Final = 400  # limit per value, since peers choose names and reasons
 _BARE: Final = re.compile(r"[A-Za-z0-9_.:/+@\[\]%,-]+")
-_INVITE: Final = re.compile(r"meshnode-invite:[a-z2-7\s]+", re.IGNORECASE)
+_INVITE: Final = re.compile(r"meshnode-invite:[a-z2-7\s>]+", re.IGNORECASE)
 
 
 logging.getLogger("meshnode").addHandler(logging.NullHandler())

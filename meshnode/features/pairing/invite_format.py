@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import hmac
+import re
 from dataclasses import dataclass, field
 
 from meshnode import limits
@@ -21,6 +22,8 @@ _ADDRESS_BYTES = 300  # one "host:port": a DNS name has at most 253 bytes
 _TEXT_CHARS = 16 * limits.KIB  # limit for pasted text; the largest invite has under 9,000 characters
 _FIELDS = frozenset({"v", "mesh", "site", "founder", "secret", "addrs", "expires"})
 _SIZES = {"mesh": 16, "site": 16, "founder": 32, "secret": SECRET_BYTES}
+_QUOTED_LINE = re.compile(r"(?<!\S)>+")  # the markers of a quoted reply, also where its lines were joined
+_PUNCTUATION = "\"'`“”„‘’‚«»<>().,"  # added around an invite by chat, mail and prose
 _MISTYPED = "this invite was mistyped or cut short: copy it again in full, or show the QR code"
 
 
@@ -67,10 +70,10 @@ def invite_id(secret: bytes) -> bytes:
 
 
 def parse_invite_untrusted(text: str) -> Invite:
-    """Read a pasted or scanned invite; case, spaces and line breaks do not matter. Raises InviteError."""
+    """Read a pasted or scanned invite, ignoring case, whitespace, quoting and a final period. Raises InviteError."""
     if len(text) > _TEXT_CHARS:
         raise InviteError("this is too long to be an invite")
-    compact = "".join(text.split()).lower()
+    compact = "".join(_QUOTED_LINE.sub("", text).split()).strip(_PUNCTUATION).lower()
     if not compact.startswith(PREFIX):
         raise InviteError(f"an invite must begin with {PREFIX}")
     body = _checked(compact.removeprefix(PREFIX).rstrip("="))

@@ -25,6 +25,7 @@ from meshnode.features.pairing.proofs import (
     verify_inviter_proof,
 )
 from meshnode.model.site import SiteKey
+from meshnode.util.log_events import redact_invites
 
 VECTOR = json.loads((Path(__file__).parents[2] / "vectors" / "pairing.json").read_text())
 INVITER = SiteKey.from_seed(bytes.fromhex(VECTOR["inviter"]))
@@ -77,6 +78,17 @@ def test_case_spaces_and_line_breaks_do_not_matter() -> None:
     text = VECTOR["invite"]
     wrapped = "\n  ".join(text[start : start + 40] for start in range(0, len(text), 40))
     assert parse_invite_untrusted(f"  {wrapped.upper()}\r\n") == parse_invite_untrusted(text)
+
+
+@pytest.mark.parametrize(
+    "pasted", ['"{}"', "'{}'", "“{}”", "`{}`", "```\n{}\n```", "> {}", "{}.", "<{}>", '> > "`{}`".\r\n']
+)
+def test_quoting_and_a_final_period_do_not_matter(pasted: str) -> None:
+    text = VECTOR["invite"]
+    reply = "\n> ".join(text[start : start + 40] for start in range(0, len(text), 40))
+    assert parse_invite_untrusted(pasted.format(text)) == parse_invite_untrusted(text)
+    assert parse_invite_untrusted(pasted.format(reply)) == parse_invite_untrusted(text)
+    assert text[-20:] not in redact_invites(pasted.format(reply))
 
 
 def test_expiry_is_inclusive() -> None:

@@ -73,7 +73,7 @@ def check_timeout(options: argparse.Namespace) -> None:
 def invite_text(options: argparse.Namespace) -> tuple[str, bool]:
     """Return the invite, and whether reading it consumed standard input."""
     if options.invite != ["-"]:
-        return "".join(options.invite), False
+        return " ".join(options.invite), False
     if sys.stdin.isatty():
         return input("Paste the invite, then press Enter: "), False
     return sys.stdin.read(_INVITE_CHARACTERS), True
