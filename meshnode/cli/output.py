@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from meshnode.api.json_values import to_json_builtins
+
+if TYPE_CHECKING:
+    from meshnode.cli.terminal_table import TerminalTable
 
 _CONTROLS = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"  # DEL, C1, bidi and zero-width
 _UNSAFE = re.compile(f"[\x00-\x1f{_CONTROLS}]")
@@ -82,15 +85,11 @@ def print_with_summary(value: Any, lines: str, output: str) -> None:
 
 
 def print_table(rows: Sequence[Row], columns: Sequence[str] = ()) -> None:
-    """Print aligned columns, with borders on a terminal."""
+    """Print aligned columns. A terminal gets a layout for its width, and a pipe gets one line per row."""
     names = list(columns) or list(dict.fromkeys(name for row in rows for name in row))
-    cells = [[cell(row[name]) if name in row else "" for name in names] for row in rows]
-    if sys.stdout.isatty():
-        _rich_table(names, cells)
-        return
-    widths = [max(len(names[at]), *(len(line[at]) for line in cells), 0) for at in range(len(names))]
-    for line in [[printable(name) for name in names], *cells]:
-        print("  ".join(f"{text:{width}}" for text, width in zip(line, widths, strict=True)).rstrip())
+    table = TableRows(names)
+    table.add({name: row.get(name, "") for name in names} for row in rows)
+    table.close()
 
 
 def cell(value: Any) -> str:
@@ -131,36 +130,47 @@ class TableRows:
 
     def __init__(self, columns: Sequence[str] = ()) -> None:
         self._columns = columns  # the header of an empty table
-        self._widths: dict[str, int] = {}
+        self._layout: _PipedTable | TerminalTable | None = None
 
     def add(self, rows: Iterable[Row]) -> None:
         """Print more rows. All rows must have the same keys."""
-        lines = [{name: cell(value) for name, value in row.items()} for row in rows]
-        if lines and not self._widths:
-            lines.insert(0, {name: printable(name) for name in lines[0]})
-        for line in lines:
-            for name, text in line.items():
-                self._widths[name] = max(self._widths.get(name, 0), len(text))
-        for line in lines:
-            print("  ".join(f"{text:{self._widths[name]}}" for name, text in line.items()).rstrip())
+        batch = list(rows)
+        if batch:
+            self._print(batch[0], [[cell(value) for value in row.values()] for row in batch])
 
     def close(self) -> None:
         """Print the header if there were no rows."""
-        if not self._widths and self._columns:
-            print_table([], self._columns)
+        if self._layout is None and self._columns:
+            self._print(self._columns, [])
+
+    def _print(self, names: Iterable[str], rows: Sequence[Sequence[str]]) -> None:
+        self._layout = self._layout or _layout([printable(name) for name in names])
+        for line in self._layout.lines(rows):
+            print(line)
 
 
-def _rich_table(names: Sequence[str], cells: Sequence[Sequence[str]]) -> None:
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
+class _PipedTable:
+    """Formats one line per row, however long, for programs such as grep."""
 
-    table = Table()
-    for name in names:
-        table.add_column(Text(printable(name)), overflow="fold")
-    for line in cells:
-        table.add_row(*(Text(text) for text in line))
-    Console().print(table)
+    def __init__(self, names: Sequence[str]) -> None:
+        self._header = [names]
+        self._widths = [0] * len(names)
+
+    def lines(self, rows: Sequence[Sequence[str]]) -> Iterator[str]:
+        rows, self._header = [*self._header, *rows], []
+        self._widths = [max(width, *(len(row[at]) for row in rows)) for at, width in enumerate(self._widths)]
+        for row in rows:
+            yield "  ".join(f"{text:{width}}" for text, width in zip(row, self._widths, strict=True)).rstrip()
+
+
+def _layout(names: Sequence[str]) -> _PipedTable | TerminalTable:
+    if not sys.stdout.isatty():
+        return _PipedTable(names)
+    import shutil
+
+    from meshnode.cli.terminal_table import TerminalTable
+
+    return TerminalTable(names, shutil.get_terminal_size().columns)
 
 
 def _escape(match: re.Match[str]) -> str:

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import json
+import sys
 import unicodedata
 
-from meshnode.cli.output import json_line, printable
+import pytest
+from rich.cells import cell_len
+
+from meshnode.cli.output import TableRows, json_line, print_table, printable
 
 STEERING = [chr(each) for each in (*range(0x20), *range(0x7F, 0xA0), 0x061C, 0x200E, *range(0x2028, 0x202F), 0x2066)]
 
@@ -19,3 +23,39 @@ def test_control_characters_are_escaped_in_tables_and_json() -> None:
     assert printable(kept) == kept
     assert json.loads(json_line(kept)) == kept
     assert all(unicodedata.category(each) in ("Cc", "Cf", "Zl", "Zp") for each in STEERING)
+
+
+def on_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+
+
+@pytest.mark.parametrize("columns", [1, 4, 6, 7, 12])
+def test_a_table_fits_the_terminal_and_splits_no_word(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], columns: int
+) -> None:
+    on_terminal(monkeypatch)
+    row = {f"id{at}": f"{at:08x}" for at in range(columns)} | {"text": "日本 [red]a long[/red] note " * 5, "none": ""}
+    print_table([row, row])
+    out = capsys.readouterr().out
+    assert max(map(cell_len, out.splitlines())) <= 80
+    for word in " ".join(row.values()).split():
+        assert out.split().count(word) == 2 * " ".join(row.values()).split().count(word)
+    assert ("─" in out) == (columns <= 6), "records replace a table that cannot fit"
+
+
+def test_a_stream_adapts_to_wider_rows(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    on_terminal(monkeypatch)
+    rows = TableRows()
+    for number, text in enumerate(["ab", "c", "wider", "x" * 100]):
+        rows.add([{"n": number, "v": text}])
+    assert capsys.readouterr().out.splitlines() == [
+        *["n  v", "─  ──", "0  ab", "1  c"],
+        *["n  v", "─  ─────", "2  wider"],
+        *["", "n   3", f"v   {'x' * 76}", f"    {'x' * 24}"],
+    ]
+
+
+def test_a_pipe_gets_one_line_per_row(capsys: pytest.CaptureFixture[str]) -> None:
+    print_table([{"id": 1, "text": "word " * 40 + "end"}, {"id": 2}])
+    assert capsys.readouterr().out.splitlines() == ["id  text", "1   " + "word " * 40 + "end", "2"]
