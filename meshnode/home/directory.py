@@ -7,6 +7,7 @@ can be repeated. A home without that marker is never initialized over its conten
 from __future__ import annotations
 
 import os
+import platform
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -299,10 +300,14 @@ class Home:
         return self.config
 
     def write_config(self, config: Config) -> None:
-        """Write the settings of a new node, unless a config file already exists."""
+        """Write the settings of a new node, or add only its name to an existing file that sets none."""
         if not self.config_path.exists():
             self.config = config
             write_private(self.config_path, config_text(config).encode())
+        elif config.name != platform.node():  # an empty name already means the host name
+            with suppress(ConfigError):  # the file may be read-only on purpose
+                if not load_config(self.config_path).name:
+                    self.change_setting("name", config.name)
 
 
 def choose_port(home: Home) -> int:

@@ -127,6 +127,12 @@ def test_settings_are_read_and_written(home: Home) -> None:
     assert Home(home.path).config == config
 
 
+def test_a_new_device_keeps_its_name_if_the_config_file_came_first(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_text("# mine\nport = 1\n")
+    Home(tmp_path).write_config(Config(name="laptop", port=2))
+    assert Home(tmp_path).config == Config(name="laptop", port=1)
+
+
 @pytest.mark.parametrize(
     ("text", "says"),
     [
