@@ -39,6 +39,7 @@ from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.network_setup import create_network
 from meshnode.node.open_options import OpenOptions, Settings, use_database
 from meshnode.runtime.bootstrap import create_mesh
+from meshnode.runtime.site_lookup import store_own_name
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.paths import database_path, path_of
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
@@ -254,6 +255,8 @@ class Node(LocalNode):
             may_dial=self._options.may_dial,
         )
         await store_policy(self._runtime, config)
+        name = self._mesh.settings.name
+        await self.storage.transact(lambda context, tx: store_own_name(tx, context.membership, name))
         self._runtime.started_ms = wall_ms()
         await self._services.adoption.start()
         self._services.definitions.attach()

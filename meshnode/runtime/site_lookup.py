@@ -10,8 +10,10 @@ from meshnode.api.views.members import MemberView
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.model.member import Member
+from meshnode.model.membership import Membership
 from meshnode.model.site import parse_site, short_text, site_text
 from meshnode.store.delivery import peers
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 _LISTED: Final = ": `meshnode members` lists them"
@@ -49,12 +51,14 @@ def find_member_view(named: str, views: Sequence[MemberView]) -> MemberView:
 
 def named_sites(tx: Tx, members: Iterable[Member]) -> list[NamedSite]:
     """Name each member as it last announced itself, or else as in its vouch."""
-    known_peers = peers.read_all(tx)
-    return [
-        NamedSite(
-            each.site,
-            known_peers[each.site].name if each.site in known_peers else each.name,
-            current=each.cutoff is None,
-        )
-        for each in members
-    ]
+    names = {site: row.name for site, row in peers.read_all(tx).items()}
+    if isinstance(own_name := meta.read(tx, meta.DEVICE_NAME), str):
+        names[meta.read_bytes(tx, meta.SITE)] = own_name
+    return [NamedSite(each.site, names.get(each.site, each.name), current=each.cutoff is None) for each in members]
+
+
+def store_own_name(tx: Tx, membership: Membership, name: str) -> None:
+    """Record this device's name after a rename, so that lookups find it as they find a renamed peer."""
+    own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
+    if own is not None and named_sites(tx, [own])[0].name != name:
+        meta.write(tx, meta.DEVICE_NAME, name)

@@ -74,7 +74,8 @@ class Mesh:
         return self._last_states if self.network is None else self.network.heard
 
     def snapshot(self, tx: Tx, states: Mapping[bytes, PeerState]) -> MeshSnapshot:
-        return read_mesh(tx, self._runtime.membership(tx), meta.read_bytes(tx, meta.SITE), states, wall_ms())
+        own = meta.read_bytes(tx, meta.SITE)
+        return read_mesh(tx, self._runtime.membership(tx), own, states, wall_ms(), self.own_name)
 
     async def read(self, query: Callable[[MeshSnapshot], T]) -> T:
         """Run a query over a snapshot, on the reader thread."""

@@ -59,6 +59,7 @@ class MeshSnapshot:
     classes: Mapping[tuple[str, str], TableClass]  # only tables whose class is not SHARED
     now_ms: int
     reports: ReportReader
+    own_name: str = ""  # from the settings; the vouch keeps the name that this device joined with
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member only its acks count."""
@@ -73,6 +74,8 @@ class MeshSnapshot:
 
     def name_of(self, site: bytes) -> str:
         """Return a site's display name."""
+        if site == self.own and self.own_name:
+            return self.own_name
         row, member = self.rows.get(site), self.membership.by_site.get(site)
         return row.name if row else member.name if member else short_text(site)
 
@@ -94,7 +97,7 @@ class MeshSnapshot:
 
 
 def read_mesh(
-    tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, PeerState], now_ms: int
+    tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, PeerState], now_ms: int, own_name: str = ""
 ) -> MeshSnapshot:
     """Read the state that all peer views share."""
     marks = {}
@@ -110,7 +113,7 @@ def read_mesh(
     policy, classes = policies.read(tx), policies.classes(tx)
     reports = ReportReader(tx, membership, applied, now_ms)
     return MeshSnapshot(
-        tx, membership, own, heard, peers.read_all(tx), applied, marks, policy, classes, now_ms, reports
+        tx, membership, own, heard, peers.read_all(tx), applied, marks, policy, classes, now_ms, reports, own_name
     )
 
 

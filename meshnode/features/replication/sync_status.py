@@ -66,7 +66,7 @@ def sync_states(
 
 def frontier_views(tx: Tx, membership: Membership, own: bytes, wanted: Sequence[Member] | None) -> list[FrontierView]:
     """Return the frontier counters of the `wanted` members, or of all sites."""
-    slots, names = frontier.read(tx), {member.site: member.name for member in membership.members()}
+    slots, names = frontier.read(tx), {each.site: each.name for each in named_sites(tx, membership.members())}
     sites = sorted({own, *slots}) if wanted is None else [each.site for each in wanted]
     return [
         FrontierView(

@@ -12,6 +12,7 @@ from meshnode.store.sqlite.database import Tx
 MESH_ID: Final = "mesh_id"
 FOUNDER: Final = "founder"  # public key
 SITE: Final = "site"
+DEVICE_NAME: Final = "device_name"  # the name that this device last announced, if it was ever renamed
 INCARNATION: Final = "incarnation"
 CLOCK: Final = "clock"
 REWOUND_AT: Final = "rewound_at"  # events before this log position may be ahead of the clock (profile §16)

@@ -12,6 +12,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopb
 from support.records import site_key
 
 from meshnode import Node, join
+from meshnode.api.views.events import EventQuery
 from meshnode.api.views.members import MemberView
 from meshnode.errors import IdentityError, MembershipError, NotFoundError, UsageError
 from meshnode.home.directory import Home
@@ -88,6 +89,19 @@ async def test_members_lists_role_voucher_and_join_time(tmp_path: Path) -> None:
             await a.set_role("b", "owner")
         with pytest.raises(NotFoundError, match="meshnode members"):
             await a.set_role("nobody", "reader")
+
+
+async def test_a_renamed_device_lists_and_finds_itself_by_its_new_name(tmp_path: Path) -> None:
+    async with Node.open(tmp_path / "n", name="desk", listen="127.0.0.1", mdns_enabled=False) as node:
+        await add_notes(node)
+        await node.put(TABLE, {"id": "n1"}, {"title": "Milk"})
+        await node.set_config({"name": "study"})
+    async with open_local(Home(tmp_path / "n"), writing=False) as stopped:
+        assert [each.name for each in await stopped.members()] == ["study"]
+    async with Node.open(tmp_path / "n", listen="127.0.0.1", mdns_enabled=False) as node:
+        assert [each.name for each in await node.members()] == ["study"]
+        assert [each.name for each in await node.frontier()] == ["study"]
+        assert len((await node.events(EventQuery(site="study"))).events) == 1
 
 
 async def test_a_member_was_last_seen_when_its_link_ended(tmp_path: Path) -> None:
