@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from meshnode.api.views.common import Status
-from meshnode.control.web.display.mesh_diagram import State, peer_state
+from meshnode.control.web.display.peer_state import State, peer_state, with_stalls
 from meshnode.control.web.page_context import Context, Page
 
 
@@ -24,7 +24,7 @@ class Entry:
 
 def state_of(status: Status) -> State:
     """Summarize the node's most important condition."""
-    peers = [peer for peer in status.peers if not peer.retired]
+    peers = [peer for peer in with_stalls(status).peers if not peer.retired]
     linked = sum(peer.linked for peer in peers)
     if status.retired:
         return State("bad", "this device is retired")

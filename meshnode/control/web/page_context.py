@@ -18,6 +18,7 @@ from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.invites import Invites
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
+from meshnode.control.web.sync_progress import SyncProgress
 from meshnode.control.web.throughput import Throughput
 from meshnode.errors import UsageError
 
@@ -72,6 +73,7 @@ class SharedReads:
         self.status = CachedQuery(operations.status, now_s)
         self.tables = CachedQuery(operations.tables, now_s)
         self.members = CachedQuery(operations.members, now_s)
+        self.progress = SyncProgress()
         self._throughput = Throughput()
         self._arrivals = EventCounter()
 

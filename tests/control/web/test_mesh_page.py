@@ -11,6 +11,7 @@ from support.dashboard import MeshInMemory, Served, large_mesh, overflows, peer,
 from support.nodes import COLUMNS, KEY, TABLE, loopback
 
 from meshnode import Node
+from meshnode.api.views.common import GroupView
 from meshnode.control.web import live
 from meshnode.control.web.pages import PAGES
 
@@ -65,8 +66,36 @@ def test_connection_changes_appear_live_and_keep_focus(browser: Browser) -> None
         button.focus()
         node.changed(1, linked=False, opened_by_us=None)
         expect(state).to_have_text("1 of 2 connected")
-        expect(page.get_by_role("row", name="nas")).to_contain_text("disconnected")
+        expect(page.get_by_role("row", name="nas")).to_contain_text("offline")
         expect(button).to_be_focused()
+
+
+@pytest.mark.usefixtures("quick")
+def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
+    held = GroupView(site="ab", name="tablet", table="photos", side="ahead")
+    peers = [
+        peer(0),
+        peer(1, behind=400),
+        peer(2, linked=False, last_seen_ms=1_700_000_000_000),
+        peer(3, stuck=True, note="stored delivery state cannot be read"),
+        peer(4, groups_ahead=1, groups=[held]),
+        peer(5, ahead=1),
+        *map(peer, range(6, 10)),
+    ]
+    node = MeshInMemory(peers, waiting={"photos": 3}, events=100)
+    with Served(node) as served, visiting(browser, served, viewport={"width": 1280, "height": 800}) as (page, _):
+        row = {each.name: page.locator(f"#peer-{each.site}") for each in peers}
+        for each in row.values():
+            expect(each).to_be_in_viewport(ratio=1)
+        expect(row["lap"]).to_contain_text("up to date")
+        expect(row["phone"]).to_contain_text(re.compile(r"offline\s*since 2023-11-1\d \d\d:\d\d"))
+        expect(row["studio"]).to_contain_text(re.compile(r"stalled\s*stored delivery state cannot be read"))
+        expect(row["tablet"]).to_contain_text(re.compile(r"stalled\s*3 events held for table photos"))
+        node.changed(1, behind=100)
+        node.said["events"] = 150
+        expect(row["nas"]).to_contain_text(re.compile(r"syncing\s*300 sent, 100 events to send"))
+        expect(row["nas"].get_by_role("progressbar")).to_have_js_property("position", 0.75)
+        expect(row["attic"]).to_contain_text("50 new events so far")
 
 
 def test_sync_is_requested_by_keyboard(browser: Browser) -> None:
@@ -104,7 +133,7 @@ def test_retired_device_shows_a_warning_and_no_sync_button(browser: Browser) -> 
     node = MeshInMemory([peer(0, behind=7)], retired=True)
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".attention-bad")).to_contain_text("This device is retired")
-        expect(page.get_by_role("row", name="lap")).to_contain_text("none")
+        expect(page.get_by_role("row", name="lap")).to_contain_text("nothing pending")
         expect(page.get_by_text("7 events to send")).to_have_count(0)
         expect(page.get_by_role("button", name="Request sync")).to_have_count(0)
 

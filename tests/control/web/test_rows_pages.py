@@ -89,13 +89,15 @@ def test_writes_appear_without_a_reload(browser: Browser, served: Served) -> Non
     with visiting(browser, served) as (page, _):
         go(page, served, "/tables/rows?table=notes")
         page.evaluate("window.stayed = true")
-        served.do(node.put("notes", {"id": "n000"}, {"title": "Bread"}))
+        served.do(node.put("notes", {"id": "n000"}, {"title": "Bread\nRye"}))
         expect(page.locator("#rows tbody")).to_contain_text("Bread")
+        assert page.locator("#rows .value-text", has_text="Bread").inner_text() == "Bread\nRye"
         assert page.evaluate("window.stayed")
         page.get_by_role("link", name="n000", exact=True).click()
         expect(page.locator("#columns")).to_contain_text("Bread")
-        served.do(node.put("notes", {"id": "n000"}, {"title": "Butter"}))
+        served.do(node.put("notes", {"id": "n000"}, {"title": "Butter\r\nSalt"}))
         expect(page.locator("#columns")).to_contain_text("Butter")
+        assert page.locator("#columns .value-text").inner_text() == "Butter\nSalt"
         expect(page.locator("#columns .site").first).to_contain_text("desk")
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.api.views.common import PeerView, Status
+from meshnode.control.web.display.peer_state import lag_of, peer_state
 from meshnode.control.web.display.texts import count, hue, label, rate, shown
 from meshnode.control.web.throughput import Rate
 
@@ -35,14 +36,6 @@ class Canvas:
 WIDE: Final = Canvas("wide", 880, 410, few=8, label=16, ring_label=13)
 WIDE_RING: Final = Canvas("wide ring", 880, 620, few=0, label=16, ring_label=15)
 NARROW: Final = Canvas("narrow", 340, 340, few=6, label=11, ring_label=8)
-
-
-@dataclass(frozen=True, slots=True)
-class State:
-    """The state of a device as a colour class and a label."""
-
-    kind: str  # good, warn, bad, idle
-    text: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,33 +85,6 @@ class Picture:
     spots: list[Spot]
     lines: list[Line]
     left_out: int
-
-
-def peer_state(peer: PeerView) -> State:
-    """Return a peer's sync state."""
-    if peer.stuck:
-        return State("bad", "stalled")
-    if not peer.linked:
-        return State("idle", "relayed" if peer.via else "disconnected")
-    if peer.behind or peer.ahead:
-        return State("warn", "syncing")
-    if peer.groups_behind or peer.groups_ahead:
-        return State("warn", "partly applied")
-    return State("good", "up to date")
-
-
-def lag_of(peer: PeerView) -> str:
-    """Describe what remains to be synced with a peer."""
-    parts = []
-    if peer.behind:
-        parts.append(f"{count(peer.behind, 'event')} to send")
-    if peer.ahead:
-        parts.append(f"{count(peer.ahead, 'group')} to receive")
-    if not parts and peer.groups_behind:
-        parts.append(f"{count(peer.groups_behind, 'group')} not applied there: is a table missing?")
-    if not parts and peer.groups_ahead:
-        parts.append(f"{count(peer.groups_ahead, 'group')} not applied here: is a table missing?")
-    return ", ".join(parts)
 
 
 def members_of(status: Status) -> list[PeerView]:

@@ -39,7 +39,7 @@ def label(value: object, most: int) -> str:
 def whole(value: object, most: int = 100_000) -> str:
     """Format like `shown`, but keep newlines and tabs."""
     text = str(value)
-    kept = "".join(c if c in _KEEPS else _CONTROLS.sub(_escape, c) for c in text[:most])
+    kept = "".join(c if c in _KEEPS else _CONTROLS.sub(_escape, c) for c in text[:most].replace("\r\n", "\n"))
     kept = kept.encode("utf-8", "backslashreplace").decode()
     return kept if len(text) <= most else f"{kept}…"
 

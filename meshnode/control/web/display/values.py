@@ -15,13 +15,14 @@ from meshnode.control.web.display.texts import count, shown, size, whole
 from meshnode.errors import UsageError
 
 CUT: Final = 60  # characters of a value in a table, and half as many bytes
+LINES: Final = 5  # lines of a value in a table
 ADDRESS: Final = 3500  # maximum URL length
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class DisplayValue:
-    """A formatted value. `text` is a single-line preview."""
+    """A formatted value. `text` is a short preview."""
 
     kind: str  # text, empty, number, truth, bytes, null, cleared or unmaterialized
     text: str
@@ -46,11 +47,17 @@ def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
     if value == "":
         return _EMPTY
     if isinstance(value, str):
-        if len(value) <= most:
-            return DisplayValue("text", shown(value, most))
-        more = whole(value, inside) if inside else ""
-        return DisplayValue("text", shown(value, most), count(len(value), "character"), more, len(value) <= inside)
+        return _text_shown(value, inside, most)
     return DisplayValue("truth" if isinstance(value, bool) else "number", shown(str(value).lower(), most))
+
+
+def _text_shown(value: str, inside: int, most: int) -> DisplayValue:
+    preview = "".join(value[:most].splitlines(keepends=True)[:LINES])
+    if preview == value:
+        return DisplayValue("text", whole(value))
+    more = whole(value, inside) if inside else ""
+    text = whole(preview.rstrip("\r\n"))
+    return DisplayValue("text", f"{text}…", count(len(value), "character"), more, len(value) <= inside)
 
 
 def _bytes_shown(value: bytes, inside: int, most: int) -> DisplayValue:

@@ -1,7 +1,8 @@
-"""The Mesh page: a live diagram, a table of peers and this node's status."""
+"""The Mesh page: each device's sync state, this node's status and a live diagram."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import PurePath
@@ -12,7 +13,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.common import LaggingView, Status
-from meshnode.control.web.display.mesh_diagram import build_diagrams, lag_of, members_of, peer_state, summary_of
+from meshnode.control.web.display.mesh_diagram import build_diagrams, members_of, summary_of
+from meshnode.control.web.display.peer_state import lag_of, peer_state, with_stalls
 from meshnode.control.web.display.texts import asked, count, shown, span
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
@@ -38,13 +40,17 @@ class Attention:
 async def _mesh(web: Web, _query: Query) -> Context:
     status = settled(await web.reads.status())
     throughput = await web.reads.throughput()
-    members = members_of(status)[:ROWS]
     attention = list(attention_of(status))
+    status = with_stalls(status)  # after `attention_of`, which lists table problems itself
+    # Stalled devices come first, so that they are on the first screen of a large mesh.
+    members = sorted(members_of(status), key=lambda peer: (not peer.stuck, peer.name.casefold()))[:ROWS]
     return {
         "status": status,
         "summary": summary_of(status),
         "pictures": build_diagrams(status, throughput.of),
         "members": [(peer, peer_state(peer), lag_of(peer), throughput.of(peer.short)) for peer in members],
+        "states": Counter(peer_state(peer) for peer in members).most_common(),
+        "progress": web.reads.progress.update(status),
         "retired": sum(peer.retired for peer in status.peers),
         "attention": attention[:LINES],
         "attention_more": max(len(attention) - LINES, 0),
