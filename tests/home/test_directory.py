@@ -192,7 +192,7 @@ def test_any_name_round_trips_through_the_file(name: str) -> None:
         ("replicate_raw_ingress", True, "replicate_raw_ingress = true"),
         ("replay_budget_days", 30, "replay_budget_days = 30"),
         ("announce_on_untrusted_wifi", False, "announce_on_untrusted_wifi = false"),
-        ("trusted_ssids", [' a"b\\\n', "é" * 16], 'trusted_ssids = [" a\\"b\\\\\\U0000000a", "éééééééééééééééé"]'),
+        ("trusted_ssids", [' a"b\\\n', "é" * 16], 'trusted_ssids = [" a\\"b\\\\\\n", "éééééééééééééééé"]'),
     ],
 )
 def test_a_policy_is_changed_in_the_file_and_nothing_else_is(
