@@ -36,11 +36,12 @@ def capture(target: Path) -> None:
             peer = stack.enter_context(BlockingNode.open(folder / name, name=name, invite=invite, **LOOPBACK))
             peer.table("notes", Note).create(key="id")
             desk.do(desk.node.wait_synced(name))
+        peer.close()  # show one device as offline
         # Follow the manual's advice, so that the page shows a healthy mesh.
         (folder / "desk" / "recovery.key").rename(folder / "recovery.key")
         desk.do(desk.node.set_role("nas", "authority"))
         browser = stack.enter_context(chromium(stack.enter_context(sync_playwright())))
-        with visiting(browser, desk, viewport={"width": 1280, "height": 722}) as (page, _):
+        with visiting(browser, desk, viewport={"width": 1280, "height": 800}) as (page, _):
             page.wait_for_timeout(5000)  # peers report their watermarks after a few idle seconds
             page.screenshot(path=target)
 
