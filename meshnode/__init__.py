@@ -85,6 +85,7 @@ if TYPE_CHECKING:
     )
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
+    from meshnode.api.views.table_files import ExportChunk, TableExport
     from meshnode.control.attached.app import Attached, attach
     from meshnode.errors import (
         BackupError,
@@ -176,6 +177,7 @@ __all__ = [
     "EventPage",
     "EventQuery",
     "EventView",
+    "ExportChunk",
     "ExportView",
     "FindingView",
     "ForgetReport",
@@ -242,6 +244,7 @@ __all__ = [
     "TableClass",
     "TableDetails",
     "TableDigest",
+    "TableExport",
     "TableView",
     "Transaction",
     "TransportError",
@@ -276,6 +279,7 @@ _MODULES = {
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",
     "api.views.bundles": "ExportView IntakeView",
+    "api.views.table_files": "ExportChunk TableExport",
     "node.callbacks": "CallQueue Subscription",
     "features.tables.change": "Change",
     "home.app_home": "app_home",

@@ -64,6 +64,7 @@ from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
 from meshnode.api.views.schema import RemovedTableView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
+from meshnode.api.views.table_files import ExportChunk, TableExport
 from meshnode.errors import (
     BundleError,
     BusyError,
@@ -261,6 +262,25 @@ class Operations:
         """Yield every change after the sequence number `since`, or from now on, until the node closes.
 
         If `since` is no longer retained, every current row is yielded first.
+        """
+
+    # --- Table files
+
+    @operation("table_export", raises=(NotFoundError,))
+    def export_table(
+        self, table: str, file: str | Path, *, format: str | None = None, force: bool = False
+    ) -> AsyncIterator[TableExport]:
+        """Write a snapshot of a table to a file. Yield progress, then the result; iterate to the end.
+
+        `format` is `csv`, `tsv`, `json` or `jsonl` (default: from the file name). The file appears only when complete.
+        Raises UsageError if it cannot be written, or if it exists and `force` is not set.
+        """
+
+    @operation("table_export", raises=(NotFoundError,))
+    def export_text(self, table: str, *, format: str = "csv", bom: bool = True) -> AsyncIterator[ExportChunk]:
+        """Yield the text that `export_table` would write, in chunks, for a download or a pipe. Encode it as UTF-8.
+
+        With `bom`, CSV and TSV start with a byte-order mark, which Excel needs to recognize UTF-8.
         """
 
     # --- Retention

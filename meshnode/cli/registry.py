@@ -93,6 +93,13 @@ COMMANDS: Final = (
         ["import notes rows.csv", "import notes - --format jsonl < rows.jsonl"],
         module="import_rows",
     ),
+    CommandSpec(
+        "export",
+        "tables",
+        "export a table as CSV, TSV, JSON or JSONL",
+        ["export notes notes.csv", "export notes - --format jsonl"],
+        module="export_table",
+    ),
     CommandSpec("watch", "tables", "show changes as they happen", ["watch notes --since 0"]),
     CommandSpec(
         "conflicts",

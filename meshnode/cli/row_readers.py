@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, BinaryIO, TextIO
 
+from meshnode.api.column_values import affinity, parse_column_value, split_key
 from meshnode.api.json_values import parse_json, validate_value
 from meshnode.api.views.common import ColumnView, RowChange, TableView, Values
-from meshnode.cli.columns import affinity, parse_column_value, split_key
 from meshnode.errors import UsageError, reason_of
 from meshnode.limits import EVENT_BYTES
 

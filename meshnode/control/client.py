@@ -20,6 +20,7 @@ from meshnode.api.views.common import (
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.pairing import InvitedView, NearbyView
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
+from meshnode.api.views.table_files import TableExport
 from meshnode.control import requests
 from meshnode.control.address import ControlAddress, control_address
 from meshnode.control.error_mapping import decode_error
@@ -96,6 +97,9 @@ class ControlClient(ControlOperations):
 
     def import_events(self, file: str | Path) -> AsyncIterator[IntakeView]:
         return super().import_events(str(Path(file).absolute()))
+
+    def export_table(self, table: str, file: str | Path, **options: Any) -> AsyncIterator[TableExport]:
+        return super().export_table(table, str(Path(file).absolute()), **options)
 
     async def adopt_file(self, file: str | Path, **options: Any) -> AdoptedView:
         return await super().adopt_file(os.path.abspath(file), **options)  # noqa: ASYNC240

@@ -42,7 +42,7 @@ def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
             arguments["limit"] = max(1, min(arguments["limit"], EVENTS_PER_PAGE))
         case "import-rows" if len(arguments["rows"]) > ROWS_PER_IMPORT:
             raise UsageError(f"one call can import at most {ROWS_PER_IMPORT} rows")
-        case "export-events" | "import-events" | "adopt-file" | "release-file" if _is_relative(arguments["file"]):
+        case _ if _is_relative(arguments.get("file")):
             raise UsageError("`file` must be an absolute path, because the node has its own working directory")
 
 

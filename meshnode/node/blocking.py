@@ -157,6 +157,8 @@ class BlockingNode(BlockingTables[Node]):
     evict = blocking(Node.evict)
     explain = blocking(Node.explain)
     export_events = blocking_stream(Node.export_events)
+    export_table = blocking_stream(Node.export_table)
+    export_text = blocking_stream(Node.export_text)
     follow_notices = blocking_stream(Node.follow_notices)
     forget = blocking(Node.forget)
     frontier = blocking(Node.frontier)

@@ -8,6 +8,7 @@ from typing import Self
 from meshnode.api.views.common import PeerView, TableView
 from meshnode.control.attached.app import TIMEOUT_S, Attached, attach
 from meshnode.home.directory import Home
+from meshnode.node.blocking_methods import blocking_stream
 from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver
 from meshnode.util.loop_thread import LoopThread
@@ -51,6 +52,8 @@ class BlockingAttached(BlockingTables[Attached]):
     def peers(self) -> list[PeerView]:
         """Return the other members, connected or not."""
         return self.run(lambda app: app.peers())
+
+    export_table = blocking_stream(Attached.export_table)
 
 
 async def _entered(app: Attached, loop: LoopThread) -> Attached:

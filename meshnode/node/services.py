@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from meshnode.features.status.discovery_report import DiscoveryService
     from meshnode.features.status.log_queries import LogService
     from meshnode.features.status.service import StatusService
+    from meshnode.features.table_files.export_service import ExportService
     from meshnode.features.tables.queries import TableQueries
     from meshnode.features.tables.service import TableService
 
@@ -134,6 +135,12 @@ class Services:
         from meshnode.features.status.overview import SOFTWARE
 
         return BundleService(self._runtime, self.mesh, SOFTWARE, self.definitions.update)
+
+    @cached_property
+    def table_export(self) -> ExportService:
+        from meshnode.features.table_files.export_service import ExportService
+
+        return ExportService(self._runtime)
 
     @cached_property
     def conflict_queries(self) -> ConflictQueries:

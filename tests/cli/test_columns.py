@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshnode.api.column_values import affinity, split_key
 from meshnode.api.views.common import ColumnView, TableView
-from meshnode.cli.columns import affinity, parse_fields, split_key
+from meshnode.cli.columns import parse_fields
 from meshnode.errors import NotFoundError, UsageError
 
 TABLE = TableView(

@@ -23,6 +23,7 @@ LINES: dict[str, tuple[str, ...]] = {  # one entry for every command that takes 
     "compact": ("nope",),
     "forget": ("nope id=1", "notes nope=1", "notes id=1 --undo"),
     "import": ("nope there.csv", "notes absent.csv"),
+    "export": ("nope out.csv",),
     "conflicts": ("--table nope", f"resolve {ID} --prefer own", f"acknowledge {ID}"),
     "watch": ("nope",),
     "events": ("--table nope", "--site nope"),

@@ -161,6 +161,8 @@ async def _log(b: Node, ask: Asker, folder: Path) -> None:
     async for _ in b.export_events(folder / "to-a", peer="a"):
         pass
     assert (await ask("import-events", file=str(folder / "to-a"), lines=100))[-1]["done"]
+    assert (await ask("export-table", table=TABLE, file=str(folder / "rows.csv"), lines=100))[-1]["done"]
+    assert (await ask("export-text", table=TABLE, lines=100))[-1]["done"]
     assert await ask("notices")
     await ask("follow-notices", everything=True, lines=1)
     await ask("acknowledge")

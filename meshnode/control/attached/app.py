@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -18,6 +18,7 @@ import msgspec
 
 from meshnode.api.views.apps import RowWrite
 from meshnode.api.views.common import PeerView, Receipt, TableView, table_text
+from meshnode.api.views.table_files import TableExport
 from meshnode.control.attached.follower import Follower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
@@ -182,6 +183,14 @@ class Attached(TableAccess):
 
         await self._until(arrived, self._patience_s)
         return next(view for view in await self.tables() if view.table == name)
+
+    async def export_table(
+        self, table: str, file: str | Path, *, format: str | None = None, force: bool = False
+    ) -> AsyncIterator[TableExport]:
+        """Write one of the schema's tables to a file, as `Node.export_table` does."""
+        name = table_text(self.schema, self._own(table))
+        async for step in (await self._node()).export_table(name, file, format=format, force=force):
+            yield step
 
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
         """Write rows atomically, and return once they are in the node's log and in the copy.

@@ -124,6 +124,11 @@ class Table:
         )
         return self._live(found)
 
+    def sql_values(self, key: Mapping[str, KeyValue]) -> dict[str, Any]:
+        """Return a live row's columns as SQL shows them, including the defaults of those that were never written."""
+        found = self._tx.execute(self._select, [key[column.name] for column in self.destination.key]).fetchone()
+        return {name: presentable(value) for name, value in zip(self.destination.columns, found, strict=False)}
+
     def with_cleared_columns(self) -> Iterator[Row]:
         """Yield the live rows that have a column which a delete cleared. This scans the table's row states."""
         for key_bytes, state in row_states.resurrected(self._tx, self.destination.no):

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import argparse
 
+from meshnode.api.column_values import split_key
 from meshnode.api.views.common import Receipt
 from meshnode.cli import connect
-from meshnode.cli.columns import find_table, parse_fields, split_key
+from meshnode.cli.columns import find_table, parse_fields
 from meshnode.cli.output import print_one
 
 

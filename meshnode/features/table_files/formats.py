@@ -1,0 +1,21 @@
+"""The names, extensions and media types of table file formats."""
+
+from __future__ import annotations
+
+from pathlib import PurePath
+from typing import Final
+
+MEDIA_TYPES: Final = {
+    "csv": "text/csv",
+    "tsv": "text/tab-separated-values",
+    "json": "application/json",
+    "jsonl": "application/x-ndjson",
+}
+EXPORT_FORMATS: Final = tuple(MEDIA_TYPES)
+IMPORT_FORMATS: Final = (*EXPORT_FORMATS, "xlsx")
+_EXTENSIONS: Final = {**{f".{name}": name for name in IMPORT_FORMATS}, ".tab": "tsv", ".ndjson": "jsonl"}
+
+
+def format_of(name: str) -> str | None:
+    """Return the format that a file name's extension stands for, or None."""
+    return _EXTENSIONS.get(PurePath(name).suffix.lower())

@@ -1,0 +1,30 @@
+"""The leading apostrophe that marks a CSV or TSV cell as text, as it does in a spreadsheet."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from meshnode.api.column_values import affinity
+from meshnode.api.views.common import ColumnView
+
+MARK: Final = "'"
+FORMULA: Final = re.compile(r"[\t\r\n]|\s*[=+\-@＝＋－＠]")
+TOTALS_LABEL: Final = re.compile(
+    r"\s*(grand |sub-?)?(totals?|totale|totaal|sum|summe|somme|suma|gesamt|gesamtsumme|итого|合计|合計)\s*:?\s*", re.I
+)
+_NUMBER_OR_BOOLEAN: Final = re.compile(r"[\s\d.,'’]*|\s*[a-z]+\s*", re.I)
+
+
+def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:
+    """Return whether a spreadsheet would run the text, or `import` would read it as something else.
+
+    Existing apostrophes are ignored, so that removing one mark always restores the original.
+    """
+    text = text.lstrip(MARK)
+    if FORMULA.match(text):
+        return True
+    if is_key and (not text.strip() or text == column.name or TOTALS_LABEL.fullmatch(text)):
+        return True  # it would pass for a blank row, a repeated header or a totals row
+    kind = affinity(column.type)
+    return bool(_NUMBER_OR_BOOLEAN.fullmatch(text)) if kind == "numeric" else kind not in ("text", "any")
