@@ -57,6 +57,15 @@ if TYPE_CHECKING:
     )
     from meshnode.api.views.doctor import DoctorView, FindingView
     from meshnode.api.views.events import EventPage, EventQuery, EventView
+    from meshnode.api.views.history import (
+        CellChange,
+        HistoryEntry,
+        QueryResult,
+        RevertedRow,
+        RevertReport,
+        RowHistory,
+        RowPage,
+    )
     from meshnode.api.views.members import LeaveView, MemberView, RecordView
     from meshnode.api.views.metrics import MetricView, Sample
     from meshnode.api.views.pairing import (
@@ -149,6 +158,7 @@ __all__ = [
     "BusyError",
     "CallQueue",
     "CandidateView",
+    "CellChange",
     "CellView",
     "Change",
     "ChangeView",
@@ -182,6 +192,7 @@ __all__ = [
     "FoundMemberView",
     "FrontierView",
     "GroupView",
+    "HistoryEntry",
     "HistoryRequest",
     "Home",
     "IdentityError",
@@ -214,6 +225,7 @@ __all__ = [
     "PeerAddressView",
     "PeerView",
     "PolicyView",
+    "QueryResult",
     "Receipt",
     "RecordView",
     "RegistrationError",
@@ -224,9 +236,13 @@ __all__ = [
     "RestoreView",
     "RetentionReport",
     "RetirementPreview",
+    "RevertReport",
+    "RevertedRow",
     "RowChange",
     "RowError",
     "RowExplanation",
+    "RowHistory",
+    "RowPage",
     "RowView",
     "Sample",
     "SettingView",
@@ -288,6 +304,7 @@ _MODULES = {
     ),
     "api.views.doctor": "DoctorView FindingView",
     "api.views.events": "EventPage EventQuery EventView",
+    "api.views.history": "CellChange HistoryEntry QueryResult RevertReport RevertedRow RowHistory RowPage",
     "home.directory": "Home",
     "features.pairing.invite_join": "join",
     "api.views.clock": "ClockRepair ClockStatus",

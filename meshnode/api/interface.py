@@ -42,6 +42,7 @@ from meshnode.api.views.common import (
     TableDetails,
     TableDigest,
     TableView,
+    Value,
     Values,
     WaitResult,
 )
@@ -49,6 +50,7 @@ from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import DoctorView
 from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
+from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.api.views.members import LeaveView, MemberView, RecordView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.pairing import (
@@ -85,6 +87,8 @@ ROWS_PER_PAGE = 1000
 ROWS_PER_IMPORT = 500
 CONFLICTS_PER_PAGE = 1000
 PAGE_BYTES = 1 * MIB  # a value can be 1 MiB (profile §4), so pages need a size limit; a larger row gets its own page
+HISTORY_PER_PAGE = 1000
+QUERY_S = 10.0  # default time limit of a query
 LEAVE_S = 20.0  # default timeout of `leave`
 
 _SMALL: Final = 16  # the size counted for a number or NULL
@@ -261,6 +265,62 @@ class Operations:
         """Yield every change after the sequence number `since`, or from now on, until the node closes.
 
         If `since` is no longer retained, every current row is yielded first.
+        """
+
+    # --- History and queries
+
+    @operation("history_queries", raises=(NotFoundError,))
+    async def history(
+        self, table: str, key: Values, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
+    ) -> RowHistory:
+        """Return who changed a row and when, with old and new values, newest first. The row may be deleted.
+
+        A page has at most 1,000 entries and about 1 MiB. To continue, pass its last event id as `before`. Raises
+        NotFoundError if this device knows no row with this key.
+        """
+
+    @operation("history_queries", raises=(NotFoundError,))
+    def find_rows(
+        self,
+        table: str,
+        *,
+        where: str = "",
+        params: Sequence[Value] = (),
+        order_by: Sequence[str] = (),
+        at_ms: int | None = None,
+        limit: int | None = None,
+        offset: int = 0,
+        timeout_s: float = QUERY_S,
+    ) -> AsyncIterator[RowPage]:
+        """Yield one or more pages of the rows that match the SQL condition `where`, now or at the Unix time `at_ms`.
+
+        `params` are the values of the condition's `?` placeholders. Rows are sorted by the columns in `order_by`, where
+        a leading `-` means descending, and then by key. Raises UsageError if the condition is invalid, or if filtering
+        and sorting take longer than `timeout_s` seconds.
+        """
+
+    @operation("history_queries", waits=True)
+    async def run_query(self, sql: str, params: Sequence[Value] = (), *, timeout_s: float = QUERY_S) -> QueryResult:
+        """Run one SELECT on the tables of this device, with `params` as the values of its `?` placeholders.
+
+        Raises UsageError for any other statement, after `timeout_s` seconds, and beyond 100,000 rows or 64 MiB.
+        """
+
+    @operation("history_queries", raises=(NotFoundError, BusyError), waits=True)
+    async def preview_revert(
+        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None
+    ) -> RevertReport:
+        """Return what `revert` would change, without writing."""
+
+    @operation("reverts", raises=(*_WRITING, BusyError), waits=True)
+    async def revert(
+        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
+    ) -> RevertReport:
+        """Give a row, or every row of a table, the values that it had at the Unix time `to_ms`, by writing new events.
+
+        With `by`, undo only that device's changes. A row is skipped if the history that it needs may be missing, or if
+        it changed after the preview whose `position` is passed as `previewed`. Up to 10,000 rows are written
+        atomically; if a larger revert is interrupted, call it again.
         """
 
     # --- Retention

@@ -43,6 +43,7 @@ COMMANDS: Final = (
     CommandSpec(
         "up", "start", "run the node in the foreground", ["up --port 4747", "up --log-format json --log-level warning"]
     ),
+    CommandSpec("stop", "start", "stop the running node", ["stop"]),
     CommandSpec(
         "service",
         "start",
@@ -85,7 +86,24 @@ COMMANDS: Final = (
     ),
     CommandSpec("get", "tables", "show one row", ["get notes id=n1 --output json", "get notes id=n1 --explain"]),
     CommandSpec("rm", "tables", "delete one row", ["rm notes id=n1"]),
-    CommandSpec("rows", "tables", "list the rows of a table", ["rows notes --output jsonl"]),
+    CommandSpec(
+        "rows",
+        "tables",
+        "list the rows of a table",
+        [
+            "rows notes --output jsonl",
+            "rows notes --where 'done = 0' --order 'title desc'",
+            "rows notes --at '1 hour ago'",
+        ],
+    ),
+    CommandSpec("query", "tables", "run a SQL SELECT", ["query 'SELECT count(*) AS n FROM notes'"]),
+    CommandSpec("history", "tables", "show who changed a row and when", ["history notes id=n1"]),
+    CommandSpec(
+        "revert",
+        "tables",
+        "undo changes to a row or a table",
+        ["revert notes id=n1 --to '10 minutes ago'", "revert notes --to 2026-11-30T17:00 --by lap --dry-run"],
+    ),
     CommandSpec(
         "import",
         "tables",

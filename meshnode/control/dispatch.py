@@ -23,6 +23,8 @@ def dispatch(route: Route, node: Operations, request: requests.Arguments) -> Any
             return _pong()
         case "open-dashboard":  # a server that has a dashboard overrides this route
             raise NotFoundError("this node does not serve a dashboard: start it with `meshnode up`")
+        case "stop":  # and so does the server of `meshnode up`
+            raise UsageError("this node runs inside an application: quit that application to stop it")
         case "verify":
             return verify_stream.lines(node, arguments)
     return getattr(node, route.operation.name)(**arguments)

@@ -49,7 +49,7 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class Pong(msgspec.Struct, frozen=True, kw_only=True):
-    """The empty response to `ping`."""
+    """The empty response to `ping` and `stop`."""
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):

@@ -27,6 +27,10 @@ class ControlOperations(Operations):
     async def open_dashboard(self) -> DashboardView:
         """Return a dashboard link for a browser on this device. It works once and expires after a minute."""
 
+    @operation("server")
+    async def stop(self) -> requests.Pong:
+        """Stop a node that `meshnode up` runs. Raises UsageError for one that is embedded in an application."""
+
 
 class Route:
     """An operation over HTTP: a POST to `path` with JSON arguments, and also a GET if it only reads."""
@@ -57,6 +61,7 @@ ROUTES: Final[Mapping[str, Route]] = {route.path: route for route in _BY_NAME.va
 
 PING: Final = _BY_NAME["ping"]
 OPEN_DASHBOARD: Final = _BY_NAME["open_dashboard"]
+STOP: Final = _BY_NAME["stop"]
 METRICS: Final = _BY_NAME["metrics"]  # a GET returns the Prometheus text format
 VERIFY: Final = _BY_NAME["verify"]
 

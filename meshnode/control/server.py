@@ -9,6 +9,7 @@ import secrets
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 
@@ -20,7 +21,8 @@ from meshnode.control.dashboard_view import login_page_path
 from meshnode.control.http_client import Exchange
 from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
 from meshnode.control.metrics_port import metrics_port
-from meshnode.control.routes import OPEN_DASHBOARD, PING
+from meshnode.control.requests import Pong
+from meshnode.control.routes import OPEN_DASHBOARD, PING, STOP
 from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -30,10 +32,15 @@ ANSWER_S = 2.0  # timeout for probing an existing server
 
 
 @asynccontextmanager
-async def serve_node(operations: Operations, home: Home, config: Config) -> AsyncIterator[None]:
-    """Serve the control socket, the dashboard when it is requested, and the metrics port if one is configured."""
+async def serve_node(
+    operations: Operations, home: Home, config: Config, stop: asyncio.Event | None = None
+) -> AsyncIterator[None]:
+    """Serve the control socket, the dashboard when it is requested, and the metrics port if one is configured.
+
+    The `stop` operation sets the event `stop`, and is refused if there is none.
+    """
     async with (
-        ControlServer(operations, home, dashboard_port=config.dashboard_port),
+        ControlServer(operations, home, dashboard_port=config.dashboard_port, stop=stop),
         metrics_port(operations, config.metrics_port),
     ):
         yield
@@ -45,7 +52,10 @@ class ControlServer:
     The caller must hold the home's lock, which makes it safe to replace files left by an earlier process.
     """
 
-    def __init__(self, operations: Operations, home: Home, *, dashboard_port: int = 0) -> None:
+    def __init__(
+        self, operations: Operations, home: Home, *, dashboard_port: int = 0, stop: asyncio.Event | None = None
+    ) -> None:
+        self._stop = stop
         self._operations = operations
         self._dashboard = DashboardPort(
             operations, dashboard_port, login_page_path(home.path), home.dashboard_port_path
@@ -59,6 +69,8 @@ class ControlServer:
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
         answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
+        if self._stop is not None:
+            answers[STOP.name] = partial(_request_stop, self._stop)
         app = control_app(self._operations, token=token, stopping=self._stopping, answers=answers)
         self._dashboard.clear()
         self._entered.push_async_callback(self._dashboard.close)
@@ -94,6 +106,11 @@ class ControlServer:
             await exchange.close()
         if answers:
             raise BusyError(f"a control server is already running for {self._home.path}; stop it first")
+
+
+async def _request_stop(stop: asyncio.Event, _node: Operations, _arguments: object) -> Pong:
+    stop.set()
+    return Pong()
 
 
 def _unix_listener(path: Path) -> socket.socket:

@@ -106,6 +106,15 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
     return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc)
 
 
+def key_bytes_untrusted(data: bytes) -> bytes:
+    """Return an event's encoded row key without validating the rest, which is faster. Raises MalformedError."""
+    try:
+        payload: Any = cbor.load_untrusted(split_event_untrusted(data).payload)
+        return _encode_key(payload["row_key"])
+    except (CodecError, KeyError, TypeError) as error:
+        raise MalformedError(f"an event has no readable row key: {error}") from None
+
+
 def open_event_untrusted(data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> Event:
     """Check size, envelope, signer, signature and shape in that order (profile §6). Raises EnvelopeError."""
     (opened,) = open_events_untrusted([data], mesh_id=mesh_id, key_of=key_of)

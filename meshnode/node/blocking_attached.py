@@ -8,6 +8,7 @@ from typing import Self
 from meshnode.api.views.common import PeerView, TableView
 from meshnode.control.attached.app import TIMEOUT_S, Attached, attach
 from meshnode.home.directory import Home
+from meshnode.node.blocking_methods import blocking, blocking_stream
 from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver
 from meshnode.util.loop_thread import LoopThread
@@ -51,6 +52,12 @@ class BlockingAttached(BlockingTables[Attached]):
     def peers(self) -> list[PeerView]:
         """Return the other members, connected or not."""
         return self.run(lambda app: app.peers())
+
+    history = blocking(Attached.history)
+    find_rows = blocking_stream(Attached.find_rows)
+    run_query = blocking(Attached.run_query)
+    preview_revert = blocking(Attached.preview_revert)
+    revert = blocking(Attached.revert)
 
 
 async def _entered(app: Attached, loop: LoopThread) -> Attached:

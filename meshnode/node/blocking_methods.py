@@ -12,7 +12,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 # These would bypass the calling thread's transaction, which the node's own check, by task, cannot see.
-_ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "write_rows"})
+_ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "write_rows", "revert"})
 
 
 def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Threaded[Any], P], T]:

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from meshnode.features.conflicts.service import ConflictService
     from meshnode.features.definitions.service import DefinitionService
     from meshnode.features.doctor.service import DoctorService
+    from meshnode.features.history.queries import HistoryQueries
+    from meshnode.features.history.service import RevertService
     from meshnode.features.identity.service import IdentityService
     from meshnode.features.integrity.service import IntegrityService
     from meshnode.features.joining.service import JoinService
@@ -146,6 +148,18 @@ class Services:
         from meshnode.features.conflicts.service import ConflictService
 
         return ConflictService(self._runtime, self.adoption)
+
+    @cached_property
+    def history_queries(self) -> HistoryQueries:
+        from meshnode.features.history.queries import HistoryQueries
+
+        return HistoryQueries(self._runtime)
+
+    @cached_property
+    def reverts(self) -> RevertService:
+        from meshnode.features.history.service import RevertService
+
+        return RevertService(self._runtime, self.transactions)
 
     @cached_property
     def member_queries(self) -> MemberQueries:

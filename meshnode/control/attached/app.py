@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -16,13 +16,16 @@ from typing import Final, Self
 
 import msgspec
 
+from meshnode.api.interface import HISTORY_PER_PAGE, QUERY_S
 from meshnode.api.views.apps import RowWrite
-from meshnode.api.views.common import PeerView, Receipt, TableView, table_text
+from meshnode.api.views.common import PeerView, Receipt, TableView, Value, Values, table_text
+from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.control.attached.follower import Follower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
 from meshnode.features.apps.projection import Projection
 from meshnode.features.apps.projection_tables import SCHEMA
+from meshnode.features.history.queries import limited_query
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_writes import Intent, Write, check_patches, named_key
@@ -208,7 +211,62 @@ class Attached(TableAccess):
         """Raise ClosedError unless the app is attached."""
         _ = self.storage
 
+    # --- history
+
+    async def history(
+        self, table: str, key: Values, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
+    ) -> RowHistory:
+        """Return who changed a row and when, as `Node.history` does."""
+        return await (await self._node()).history(self._qualified(table), key, before=before, limit=limit)
+
+    async def find_rows(
+        self,
+        table: str,
+        *,
+        where: str = "",
+        params: Sequence[Value] = (),
+        order_by: Sequence[str] = (),
+        at_ms: int | None = None,
+        limit: int | None = None,
+        offset: int = 0,
+        timeout_s: float = QUERY_S,
+    ) -> AsyncIterator[RowPage]:
+        """Yield pages of a table's current or past rows, as `Node.find_rows` does."""
+        async for page in (await self._node()).find_rows(
+            self._qualified(table),
+            where=where,
+            params=params,
+            order_by=order_by,
+            at_ms=at_ms,
+            limit=limit,
+            offset=offset,
+            timeout_s=timeout_s,
+        ):
+            yield page
+
+    async def run_query(self, sql: str, params: Sequence[Value] = (), *, timeout_s: float = QUERY_S) -> QueryResult:
+        """Run one SELECT on the app's database, with the limits of `Node.run_query`."""
+        return await limited_query([self.storage.file], sql, params, timeout_s)
+
+    async def preview_revert(
+        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None
+    ) -> RevertReport:
+        """Return what `revert` would change, without writing."""
+        return await (await self._node()).preview_revert(self._qualified(table), key, to_ms=to_ms, by=by)
+
+    async def revert(
+        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
+    ) -> RevertReport:
+        """Revert a row or a table as `Node.revert` does, and return once the copy shows the result."""
+        self.refuse_in_transaction()
+        report = await (await self._node()).revert(self._qualified(table), key, to_ms=to_ms, by=by, previewed=previewed)
+        await self.write_rows([])  # its answer says how far the copy must catch up
+        return report
+
     # --- internals
+
+    def _qualified(self, table: str) -> str:
+        return table_text(self.schema, self._own(table))
 
     @property
     def _running(self) -> Follower:

@@ -81,7 +81,7 @@ class Batch:
         self.rows = Materializer(
             context, tx, states_only=states_only, detector=ConflictDetector(context, tx, local=peer is None)
         )
-        self._log: list[event_log.LogRow] = []
+        self._log: list[event_log.NewEvent] = []
         self._held: Counter[tuple[int, int]] = Counter()
         self._held_bytes: Counter[tuple[int, int]] = Counter()
         self._receipts: list[bytes] = []
@@ -170,8 +170,7 @@ class Batch:
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
         table_no = self._context.tables.number(self._tx, target.entry)
         self._log += [
-            event_log.row(self._context.counters.allocate_position(), signer.no, table_no, state, event)
-            for event in events
+            (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
         for event in events if self._counts_changesets else ():
             if mark := mark_of(event.site, event.hlc):

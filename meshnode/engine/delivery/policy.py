@@ -15,8 +15,10 @@ from meshnode.engine.core.missed_events import cancel_table_request, request_tab
 from meshnode.engine.delivery.outbox import reopen
 from meshnode.errors import CorruptStateError, NotFoundError
 from meshnode.model.policy import Policy, TableClass
-from meshnode.model.scope import added_patterns
+from meshnode.model.scope import WILDCARD, added_patterns
 from meshnode.store.delivery import outbound_stream, policies
+from meshnode.store.log import history_gaps
+from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -95,6 +97,11 @@ def _take_effect(
     tables = [(each.schema, each.name) for each in wider if takes(each.schema, each.name, each.table_class)]
     classes = policies.classes(tx)
     tables += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
+    if tables:  # they arrive without their superseded events
+        now_ms = context.env.wall_ms()
+        for pair in tables:
+            number = context.tables.entry(tx, *pair).no if WILDCARD not in pair else None
+            history_gaps.record(tx, number or history_gaps.ALL_TABLES, Gap(history_gaps.OPTED_IN, now_ms, now_ms))
     asked = request_tables_again(context, tx, list(dict.fromkeys(tables)), covering=True)
     return PolicyChange(
         bool(narrower), bool(offered) or asked > 0, before.scope.patterns != context.policy.scope.patterns

@@ -103,7 +103,7 @@ def _make_valid(
         return [table.change(base.values, repairs.valid_cells(table, base, stored.values))]
     if not prefer_first:
         return [table.change(base.values, None)]
-    events = whole_rows.histories(workspace.tx, table.no, [row[1]])[row[1]]
+    events = whole_rows.history(workspace.tx, table.no, row[1])
     for end in range(len(events), 0, -1):
         if not table.checks.problem({**base.own, **(earlier := whole_rows.undeleted(events[:end]))}):
             return write_version(workspace, row, earlier)

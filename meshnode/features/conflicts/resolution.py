@@ -133,7 +133,7 @@ def _check_restorable(tx: Tx, conflict: Conflict, preferred: Side, missing: Coll
 def _undeleted(tx: Tx, entry: TableEntry, table: ReplicatedTable, key: Mapping[str, Any]) -> dict[str, Scalar]:
     """Return a row's cells as if it had not been deleted. Cells that it still has may have left the log."""
     key_bytes = cbor.encode(dict(key))
-    cells = whole_rows.undeleted(whole_rows.histories(tx, table.no, [key_bytes])[key_bytes], table)
+    cells = whole_rows.undeleted(whole_rows.history(tx, table.no, key_bytes), table)
     row = queries.Table(tx, entry.schema, entry.name).get(key)
     if row is not None:
         cells.update({name: value for name, value in row.columns.items() if name not in row.cleared})

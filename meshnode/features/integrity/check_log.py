@@ -12,13 +12,14 @@ from meshnode.model.event import Event, open_event_untrusted
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
 from meshnode.store.log import event_counts, event_log, removed_ranges
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import meta, row_hashes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.sqlite.u64 import from_sql
 
 KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
 
+_UNINDEXED: Final = "the index by row lacks the event"
 _MISLABELLED: Final = "its columns do not match the event"
 
 
@@ -49,10 +50,13 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
         last = position
         site, hlc = sites.site_of(tx, site_no), Hlc(from_sql(physical), from_sql(logical))
         event, fault = check_log_row(StoredRow(site, hlc, prefix, names.get(table_no), bytes(data)), mesh_id, key_of)
+        if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes)):
+            fault = _UNINDEXED
         newest = newest if event is None or position < rewound_at else max(newest, hlc)
         if fault:
             findings.add_difference("", f"log position {position}", fault)
-            note(findings.mendable.damaged if fault != _MISLABELLED else findings.mendable.mislabelled, position)
+            is_intact = fault in (_MISLABELLED, _UNINDEXED)
+            note(findings.mendable.mislabelled if is_intact else findings.mendable.damaged, position)
     counts.check(tx, findings)
     if meta.read_clock(tx) < newest:
         findings.add_difference(

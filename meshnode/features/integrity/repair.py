@@ -20,7 +20,7 @@ from meshnode.features.integrity.check_streams import reset_streams
 from meshnode.features.integrity.findings import Repairable
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank
-from meshnode.store.log import event_counts, event_log, held, history_requests, removed_ranges, watermarks
+from meshnode.store.log import event_counts, event_log, held, history_gaps, history_requests, removed_ranges, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -65,6 +65,7 @@ class RepairJob:
             removed_ranges.record(tx, found.damaged, removed_ranges.LOST)
             for first, last in found.gaps:
                 removed_ranges.record_lost(tx, first, last)
+            history_gaps.record_loss(tx, context.clock.physical)
         for group in found.watermarks:
             watermarks.forget_group(tx, *group)
         if found.damaged or found.gaps or found.watermarks:

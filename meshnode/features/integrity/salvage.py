@@ -32,7 +32,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
 from meshnode.store.delivery import bundles, policies
-from meshnode.store.log import event_log, relay_positions, removed_ranges, replay_bounds
+from meshnode.store.log import event_log, history_gaps, relay_positions, removed_ranges, replay_bounds
 from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
@@ -182,6 +182,11 @@ class Rebuilder:
                 removed_ranges.record(tx, [context.counters.allocate_position()], why)
         known = {entry.text for entry in context.tables.known(tx)}
         self._describe_log(LogSalvage(context, tx, self._source, self._progress).run())
+        self._copy_settings(tx, "meshnode_history_gaps")
+        has_gaps = tx.execute("SELECT 1 FROM meshnode_history_gaps").fetchall()
+        lost_gaps = not has_gaps and reasons & {removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.LOST}
+        if lost_gaps or self._source.damaged & {"meshnode_log", "meshnode_history_gaps"}:
+            history_gaps.record_loss(tx, max(context.clock.physical, self._env.wall_ms()))
         context.notices = NoticeBuffer()  # the replay only repeats old notices
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
         bundles.mark_exported(tx, context.next_position - 1)

@@ -40,7 +40,7 @@ def cells_before_delete(context: Context, tx: Tx, conflicts: Sequence[Conflict])
     cells = {}
     for entry, table in _tables(context, tx):
         wanted = [each for each in conflicts if each.table_no == entry.no and each.column is None]
-        histories = whole_rows.histories(tx, table.no, {each.key_bytes for each in wanted})
+        histories = dict(whole_rows.histories(tx, table.no, {each.key_bytes for each in wanted}))
         cells.update({each.id: whole_rows.undeleted(histories[each.key_bytes], table) for each in wanted})
     return cells
 
@@ -55,7 +55,7 @@ def _restorations(tx: Tx, entry: TableEntry, table: ReplicatedTable) -> list[Row
     rows = whole_rows.WholeRows(tx, entry, table)
     states = {key: state for key, state in row_states.resurrected(tx, table.no) if rows.is_incomplete(key, state)}
     updates = []
-    for key_bytes, events in whole_rows.paged_histories(tx, table.no, list(states)):
+    for key_bytes, events in whole_rows.histories(tx, table.no, list(states)):
         if (key := key_values(table, key_bytes)) is None:
             continue
         restored = _undelete(table, states[key_bytes], events)

@@ -37,9 +37,7 @@ def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> No
             # Superseded events are left out, so a receiver would wait for the rest of a marked changeset.
             last = _writable_from(context, max(without_mark(hlc_of_rank(each.rank)), tick(last, 0)))
             event = _sign(context, tx, each, last)
-            rows.append(
-                event_log.row(context.counters.allocate_position(), site_no, each.table_no, each.log_state, event)
-            )
+            rows.append((context.counters.allocate_position(), site_no, each.table_no, each.log_state, event))
             _replace_rank(tx, each, event)
             groups.setdefault(each.table_no, watermarks.Group(site_no, each.table_no)).reach(last)
         event_log.append(tx, rows)

@@ -25,7 +25,8 @@ from meshnode.store.tables.value_lookup import lookup_side
 # The tables and meta keys that describe the old mesh or its log, apart from the streams.
 _MESH_TABLES: Final = (
     *("records", "keyring", "schema_records", "invites", "peers", "addresses", "told", "frontier", "reports"),
-    *("log_counts", "log_sums", "log", "removed", "reclaims", "watermarks", "receipts", "repeats", "changesets"),
+    *("log_counts", "log_sums", "log_rows", "log", "removed", "reclaims", "watermarks", "receipts", "repeats"),
+    "changesets",
 )
 _MESH_KEYS: Final = ("indirect_before_*", "schema_filter_*", "sent_covering_*", "former_horizon_*", meta.REWOUND_AT)
 

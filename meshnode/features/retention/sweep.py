@@ -18,9 +18,10 @@ from meshnode.features.retention.needed_events import NeededByRow, NeededEvents
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, hlc_of_rank
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import clock_bounds, event_log, removed_ranges, replay_bounds
+from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
+from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -104,6 +105,7 @@ class Sweep:
         withheld: dict[bytes, bool] = {}
         chosen: dict[int, int] = {}  # position to size
         clocks: dict[int, tuple[bytes, Hlc]] = {}
+        gaps: dict[int, Gap] = {}
         limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
         filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
@@ -126,13 +128,17 @@ class Sweep:
                 withheld = {key: reason is not None}
             if key not in self._needed:
                 self._needed[key] = filters.of(key, state)
-            if self._choice(event, Row(self._needed[key].needs(event), withheld[key])):
+            needed = self._needed[key].needs(event)
+            if self._choice(event, Row(needed, withheld[key])):
+                gaps[place.position] = self._gap(event, state, needed=needed)
                 chosen[place.position] = len(data)
                 clocks[place.position] = event.site, event.hlc
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
+        for gap in {gaps[position] for position in gone}:
+            history_gaps.record(tx, self._table_no, gap)
         removed = [clocks[position] for position in gone]
         replay_bounds.record_removed(tx, self._context.site, removed)
         clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])
@@ -140,3 +146,10 @@ class Sweep:
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+
+    def _gap(self, event: Event, state: RowState, *, needed: bool) -> Gap:
+        """Return the gap that removing an event leaves. A superseded one matters only before the row's last event."""
+        latest = state.upsert or state.tombstone
+        if needed or latest is None:
+            return Gap(history_gaps.EVICTED_ALL, event.hlc.physical)
+        return Gap(self._why, event.hlc.physical, hlc_of_rank(latest).physical)

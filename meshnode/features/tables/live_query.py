@@ -9,15 +9,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, nullcontext
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from meshnode.api.interface import values_size
 from meshnode.api.views.common import RowView
 from meshnode.errors import BehindError, ClosedError, NotFoundError, UsageError
 from meshnode.features.tables import typed_sql
 from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.row_types import MismatchHandler, RowType
 from meshnode.home.database_file import DatabaseFile
+from meshnode.limits import MIB
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
@@ -49,6 +51,13 @@ class Host(Protocol):
     async def _query_files(self) -> list[DatabaseFile]: ...
 
 
+class QueryLimits(NamedTuple):
+    """Limits on the run time of a query, and on the size of its result."""
+
+    seconds: float
+    bytes: int
+
+
 class _Version(NamedTuple):
     """Counters that reveal a change: SQLite's data and schema versions, and the end of the change feed."""
 
@@ -63,12 +72,18 @@ async def query_rows(
     """Run a SELECT once. Cancelling the call interrupts the query."""
     host.refuse_ended()
     files = await host._query_files()
+    _, rows = await run_once(lambda: LiveQuery(files, sql, params, row, misfit))
+    return rows
+
+
+async def run_once(prepare: Callable[[], LiveQuery]) -> tuple[LiveQuery, list[Any]]:
+    """Run a query on a thread of its own, and return it, closed, with its rows. Cancelling interrupts it."""
     begun: list[LiveQuery] = []
 
-    def run() -> list[Any]:
-        with closing(LiveQuery(files, sql, params, row, misfit)) as query:
+    def run() -> tuple[LiveQuery, list[Any]]:
+        with closing(prepare()) as query:
             begun.append(query)
-            return query.look() or []
+            return query, query.look() or []
 
     try:
         return await asyncio.to_thread(run)
@@ -135,7 +150,10 @@ class LiveQuery:
         params: Params,
         row: type[Any],
         misfit: MismatchHandler | None = None,
+        limits: QueryLimits | None = None,
     ) -> None:
+        self.columns: list[str] = []  # of the last result
+        self._limits = limits
         self.reads_others = False  # whether it reads an unreplicated table
         self._sql = sql
         self._params = _convert_params(sql, params)
@@ -168,7 +186,8 @@ class LiveQuery:
                 self._version = version
                 return None
             shadowed = self._shadow_tables(tx)
-            names, rows = self._run(tx)
+            with tx.time_limit(self._limits.seconds) if self._limits else nullcontext():
+                self.columns, rows = self._run(tx)
             if shadowed and not typed_sql.mentions(self._sql, typed_sql.STATES_TABLE):
                 self._reads.discard(typed_sql.STATES_TABLE)
             self.reads_others = not self._reads <= _mesh_tables(tx).keys()
@@ -176,7 +195,7 @@ class LiveQuery:
         if self._last is not None and _rows_equal(self._last, rows):
             return None
         self._last = rows
-        return list(self._row_type.rows((self._view(names, values) for values in rows), self._misfit))
+        return list(self._row_type.rows((self._view(self.columns, values) for values in rows), self._misfit))
 
     def interrupt(self) -> None:
         """Abort the running query."""
@@ -209,8 +228,14 @@ class LiveQuery:
                 raise UsageError(f"{short_sql(self._sql)} is not a SELECT statement")
             names = [column[0] for column in cursor.description]
             rows: list[tuple[Any, ...]] = []
-            while not self._ended and (chunk := cursor.fetchmany(_CHUNK)):
+            size = 0
+            while not self._ended and (chunk := cursor.fetchmany(1 if self._limits else _CHUNK)):
                 rows += [tuple(map(presentable, values)) for values in chunk]
+                if (
+                    self._limits
+                    and (size := size + values_size(dict(zip(names, rows[-1], strict=True)))) > self._limits.bytes
+                ):
+                    raise UsageError(f"{short_sql(self._sql)} returns more than {self._limits.bytes // MIB} MiB")
                 if len(rows) > LIVE_ROWS:
                     raise UsageError(f"{short_sql(self._sql)} returns more than {LIVE_ROWS} rows; add a LIMIT")
         except (self._file.sqlite.Error, self._file.sqlite.Warning) as error:

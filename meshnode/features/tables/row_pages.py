@@ -39,7 +39,7 @@ class RowPages:
         self.done = False
         self._name = name
         self._condition = condition
-        self._order = _parse_order(order_by, condition.row_type)
+        self._order = parse_order(order_by, condition.row_type)
         self._left = limit
         self._skip = offset
         self._after: tuple[Scalar, ...] | None = None
@@ -55,7 +55,7 @@ class RowPages:
         table = queries.Table(tx, *self._name)
         _check(table.destination, self._condition, [name for name, _ in self._order])
         size = self._left if self._order else _PAGE if self._left is None else min(self._left, _PAGE)
-        with _blaming(self._condition), closing(self._keys(tx, table.destination)) as keys:
+        with blaming(self._condition), closing(self._keys(tx, table.destination)) as keys:
             found = _visible(table, keys, self._condition.row_type)
             page = list(islice(found, self._skip, None if size is None else self._skip + size))
         self._skip = 0
@@ -76,7 +76,7 @@ def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[di
     """Return the keys of all matching rows. Raises UsageError for an invalid condition."""
     destination = table.destination
     _check(destination, condition)
-    with _blaming(condition):
+    with blaming(condition):
         keys = _select_keys(tx, destination, _source(tx, destination, condition), condition).fetchall()
     return [row.key for row in _visible(table, keys, condition.row_type)]
 
@@ -86,14 +86,14 @@ def row_count(tx: Tx, name: tuple[str, str], condition: Condition) -> int:
     table = queries.Table(tx, *name)
     _check(table.destination, condition)
     complete = typed_sql.complete_rows(tx, table, condition.row_type.hides) if condition.row_type.fields else ""
-    with _blaming(condition):
+    with blaming(condition):
         sql = (
             f"SELECT count(*) FROM {_source(tx, table.destination, condition, where=complete)} WHERE {_term(condition)}"  # noqa: S608
         )
         return int(tx.execute(sql, condition.parameters).fetchall()[0][0])
 
 
-def _parse_order(order_by: str | Sequence[str], row_type: RowType[Any]) -> list[tuple[str, bool]]:
+def parse_order(order_by: str | Sequence[str], row_type: RowType[Any]) -> list[tuple[str, bool]]:
     """Return each column with whether it is descending."""
     terms = [order_by] if isinstance(order_by, str) else order_by
     if not isinstance(terms, Sequence) or not all(isinstance(term, str) for term in terms):
@@ -155,7 +155,7 @@ def _visible(table: queries.Table, keys: Any, row_type: RowType[Any]) -> Iterato
 
 
 @contextmanager
-def _blaming(condition: Condition) -> Iterator[None]:
+def blaming(condition: Condition) -> Iterator[None]:
     """Turn SQLite's complaint about the caller's SQL into a UsageError."""
     try:
         yield

@@ -10,7 +10,7 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import LAST, ZERO, Hlc
 from meshnode.store.log import event_counts
-from meshnode.store.sqlite import bulk
+from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
@@ -26,7 +26,8 @@ _CLOCKS: Final = (
     " AND typeof(physical) IN ('integer', 'blob') AND typeof(logical) IN ('integer', 'blob')"
 )
 
-LogRow: TypeAlias = tuple[int, int, int | bytes, int | bytes, int, int, int, bytes]
+NewEvent: TypeAlias = tuple[int, int, int, int, Event]
+"""The position, site number, table number and state of an event to append, and the event."""
 
 
 class Logged(NamedTuple):
@@ -38,7 +39,7 @@ class Logged(NamedTuple):
     event: bytes
 
 
-def row(position: int, site_no: int, table_no: int, state: int, event: Event) -> LogRow:
+def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -> tuple[int | bytes, ...]:
     """Build the `meshnode_log` row for an event."""
     physical, logical = event.hlc
     return (
@@ -58,10 +59,17 @@ def id_prefix(event_id: bytes) -> int:
     return int.from_bytes(event_id[:8], signed=True)
 
 
-def append(tx: Tx, rows: Sequence[LogRow]) -> None:
+def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     """Append a batch of applied or held events."""
-    bulk.insert(tx, "INSERT INTO meshnode_log", rows)
-    event_counts.add(tx, [(row[0], row[1], row[5]) for row in rows])
+    bulk.insert(tx, "INSERT INTO meshnode_log", [_row(*each) for each in events])
+    event_counts.add(tx, [each[:3] for each in events])
+    row_hashes.add(tx, [row_hashes.entry(at, table_no, event.key_bytes) for at, _, table_no, _, event in events])
+
+
+def of_row(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, Event]]:
+    """Return the position and event of each logged write or delete of a row, in rank order."""
+    found = ((position, parse(data)) for position, data in row_hashes.candidates(tx, table_no, key_bytes))
+    return sorted((each for each in found if each[1].key_bytes == key_bytes), key=lambda each: each[1].rank)
 
 
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:
@@ -228,9 +236,10 @@ def unreadable(position: int) -> NoReturn:
     )
 
 
-def remove(tx: Tx, positions: Iterable[int]) -> None:
+def remove(tx: Tx, positions: Collection[int]) -> None:
     """Delete events. The caller must record their positions in `removed_ranges`."""
     tx.log_touched = True
+    row_hashes.remove(tx, positions)
     tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
 
 
@@ -241,8 +250,9 @@ def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: E
     tx.execute(
         "UPDATE meshnode_log SET site_no = ?, physical = ?, logical = ?, id_prefix = ?, table_no = ?"
         " WHERE position = ?",
-        (*row(position, site_no, table_no, APPLIED, event)[1:6], position),
+        (*_row(position, site_no, table_no, APPLIED, event)[1:6], position),
     )
+    row_hashes.add(tx, [row_hashes.entry(position, table_no, event.key_bytes)])
 
 
 def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[tuple[int, bytes | None]]:

@@ -45,6 +45,11 @@ def definition_by(tx: Queryable, signer: bytes, schema: str, table: str) -> Tabl
     return found[0].body if found else None
 
 
+def definitions_of(tx: Queryable, schema: str, table: str) -> list[TableDefinition]:
+    """Return each signer's latest definition of a table, oldest first."""
+    return [each.body for each in _read(tx, "schema = ? AND name = ? ORDER BY issued, signer", schema, table)]
+
+
 def generation(tx: Queryable) -> int:
     """Return a number that changes whenever a record is stored."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (_GENERATION,)).fetchone()

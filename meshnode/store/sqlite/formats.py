@@ -554,4 +554,35 @@ CREATE TABLE meshnode_schema_records ( -- table definitions and version changes 
 CREATE UNIQUE INDEX meshnode_schema_records_table ON meshnode_schema_records (signer, schema, name);
 """
 
-MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7, _FORMAT_8)
+# `migrate` fills `meshnode_log_rows` afterwards, because SQL cannot parse events.
+_FORMAT_9 = """
+CREATE TABLE meshnode_log_rows (      -- an index of the log by row (row_hashes.py)
+    range_no INTEGER NOT NULL,
+    row_hash INTEGER NOT NULL,
+    position INTEGER NOT NULL,
+    PRIMARY KEY (range_no, row_hash, position)
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_history_gaps (  -- periods of which the log may lack events (history_gaps.py)
+    table_no INTEGER NOT NULL,        -- 0: every table
+    reason TEXT NOT NULL,
+    until_ms INTEGER NOT NULL,
+    exact_from_ms INTEGER NOT NULL,
+    PRIMARY KEY (table_no, reason)
+) WITHOUT ROWID;
+-- Older formats did not record which events they dropped, so these gaps assume the worst.
+INSERT INTO meshnode_history_gaps
+    SELECT 0, why, newest, CASE why WHEN 'lost' THEN 9223372036854775807 ELSE newest END
+    FROM (SELECT why FROM meshnode_removed WHERE why IN ('compacted', 'lost')
+          UNION SELECT 'opted in' FROM meshnode_meta WHERE name = 'policy_generation' AND value > 1),
+         (SELECT max(physical) AS newest FROM meshnode_log WHERE typeof(physical) = 'integer')
+    WHERE newest NOT NULL;
+INSERT INTO meshnode_history_gaps
+    SELECT no, 'evicted all', horizon, 9223372036854775807
+    FROM (SELECT no, max(horizon_physical,
+                 coalesce((SELECT value FROM meshnode_meta WHERE name = 'former_horizon_' || no), 0)) AS horizon
+          FROM meshnode_tables)
+    WHERE horizon > 0;
+"""
+
+MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7, _FORMAT_8, _FORMAT_9)

@@ -10,6 +10,7 @@ import re
 from typing import Final
 
 from meshnode.errors import StoreError
+from meshnode.store.sqlite import row_hashes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.formats import MIGRATIONS
 
@@ -17,6 +18,7 @@ FORMAT: Final = len(MIGRATIONS)
 OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
 """The names of the node's tables."""
 
+_ROW_HASHES_FORMAT: Final = 9
 _GATED_FORMAT: Final = 5
 _GATED_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")  # as named in format 5
 _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
@@ -32,6 +34,8 @@ def migrate(tx: Tx) -> None:
         for statement in script.split(";\n"):
             if statement.strip():
                 tx.execute(statement)
+    if 0 < found < _ROW_HASHES_FORMAT:
+        row_hashes.build(tx)
     if found < FORMAT:
         tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES ('format', ?)", (FORMAT,))
 

@@ -101,11 +101,8 @@ class Reader:
                 reads.add(table)
             return _OK if action in _READING else _DENY
 
-        self._connection.set_authorizer(allow)
-        try:
+        with tx.authorizer(allow):
             return tx.execute(sql, parameters)
-        finally:
-            self._connection.set_authorizer(None)
 
     def shadow(self, tx: Tx, table: str, select: str) -> None:
         """Make the quoted name `table` stand for a SELECT until the snapshot ends."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from itertools import islice
 from typing import Any, Final
@@ -23,8 +23,6 @@ _SAMPLE: Final = 256  # rows whose columns are taken as examples of an insert
 COPIED_WHOLE: Final = bytes(64)
 COPIED_INCOMPLETE: Final = bytes(16) + b"\1" * 48
 """Stand-in ranks with which a copy that has no log, such as an attached app's, records the node's verdict."""
-
-_ROWS_PER_SCAN: Final = 50_000
 
 
 def is_whole(state: RowState, columns: Iterable[str]) -> bool:
@@ -53,7 +51,6 @@ class WholeRows:
         self._tx = tx
         self._entry = entry
         self._table = table
-        self._history: dict[bytes, list[Event]] = {}  # of the last row that needed it
 
     def is_incomplete(self, key: bytes, state: RowState) -> bool:
         """Return whether the row exists, but only as the remainder of an edit."""
@@ -68,7 +65,9 @@ class WholeRows:
         if state.tombstone is None or state.upsert is None:
             return None
         oldest = min(state.columns.values(), default=state.upsert)
-        for event in _events_between(self._tx, self._table.no, key, state.tombstone, oldest):
+        for event in history(self._tx, self._table.no, key):
+            if not state.tombstone < event.rank <= oldest:
+                continue
             written = dict.fromkeys(self._local_names(event.columns or ()), event.rank)
             if self._is_insert(key, RowState(state.tombstone, event.rank, written)):
                 return event.rank
@@ -99,9 +98,8 @@ class WholeRows:
         return {self._local_names(state.columns) for state in states if state.tombstone is None} - {frozenset()}
 
     def _columns_before_delete(self, key: bytes, state: RowState) -> frozenset[str]:
-        if key not in self._history:  # it takes a scan of the log
-            self._history = histories(self._tx, self._table.no, [key])
-        return self._local_names(undeleted(each for each in self._history[key] if each.rank < (state.tombstone or b"")))
+        events = history(self._tx, self._table.no, key)
+        return self._local_names(undeleted(each for each in events if each.rank < (state.tombstone or b"")))
 
     def _local_names(self, names: Iterable[str]) -> frozenset[str]:
         current = (self._table.aliases.get(name, name) for name in names)
@@ -115,45 +113,18 @@ def has_delete_conflict(tx: Tx, table_no: int, key: bytes) -> bool:
 
 
 def has_write_before(tx: Tx, table_no: int, key: bytes, position: int) -> bool:
-    """Return whether the log still has a write to the row before this position. This scans the log."""
-    found = tx.execute(
-        "SELECT event FROM meshnode_log WHERE table_no = ? AND position < ? AND instr(event, ?)",
-        (table_no, position, key),
-    ).fetchall()
-    events = (event_log.parse(data) for (data,) in found)
-    return any(event.key_bytes == key and event.columns is not None for event in events)
+    """Return whether the log still has a write to the row before this position."""
+    return any(at < position and event.columns is not None for at, event in event_log.of_row(tx, table_no, key))
 
 
-def _events_between(tx: Tx, table_no: int, key: bytes, above: Rank, up_to: Rank) -> list[Event]:
-    """Return a row's logged events within a range of ranks, oldest first."""
-    found = tx.execute(  # naming the sites lets SQLite use the clock index
-        "SELECT event FROM meshnode_log WHERE site_no IN (SELECT no FROM meshnode_sites) AND physical BETWEEN ? AND ?"
-        " AND table_no = ? AND instr(event, ?)",
-        (hlc_of_rank(above).physical, hlc_of_rank(up_to).physical, table_no, key),
-    ).fetchall()
-    events = (event_log.parse(data) for (data,) in found)
-    wanted = (event for event in events if event.key_bytes == key and above < event.rank <= up_to)
-    return sorted(wanted, key=lambda event: event.rank)
+def history(tx: Tx, table_no: int, key: bytes) -> list[Event]:
+    """Return the logged events of a row, oldest first."""
+    return [event for _, event in event_log.of_row(tx, table_no, key)]
 
 
-def histories(tx: Tx, table_no: int, keys: Collection[bytes]) -> dict[bytes, list[Event]]:
-    """Return the logged events of these rows, oldest first. This scans the log."""
-    events: dict[bytes, list[Event]] = {key: [] for key in keys}
-    if keys:
-        part = next(iter(keys)) if len(keys) == 1 else b"row_key"
-        for (data,) in tx.execute(
-            "SELECT event FROM meshnode_log WHERE table_no = ? AND instr(event, ?)", (table_no, part)
-        ):
-            event = event_log.parse(data)
-            if event.key_bytes in events:
-                events[event.key_bytes].append(event)
-    return {key: sorted(found, key=lambda event: event.rank) for key, found in events.items()}
-
-
-def paged_histories(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, list[Event]]]:
-    """Yield the `histories` of more rows than fit in memory."""
-    for start in range(0, len(keys), _ROWS_PER_SCAN):
-        yield from histories(tx, table_no, set(keys[start : start + _ROWS_PER_SCAN])).items()
+def histories(tx: Tx, table_no: int, keys: Iterable[bytes]) -> Iterator[tuple[bytes, list[Event]]]:
+    """Yield each key with its `history`."""
+    return ((key, history(tx, table_no, key)) for key in keys)
 
 
 def undeleted(events: Iterable[Event], table: ReplicatedTable | None = None) -> dict[str, Any]:

@@ -12,9 +12,9 @@ import sys
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
+from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.events import EVENTS_PER_PAGE, VERDICTS, EventPage, EventQuery, EventView
 from meshnode.cli import connect
-from meshnode.cli.commands.device.evict import time_ms
 from meshnode.cli.output import JsonRows, TableRows, printable
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize, time_text
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
     from meshnode.node.read_only import ReadOnlyNode
 
-_TIME = "2026-11-30, 2026-11-30T17:00 (UTC unless an offset is given), or milliseconds since 1970"
 _COLUMNS = (
     *("position", "id", "site", "time", "logical", "table", "key", "op", "columns", "size", "verdict", "removed"),
     "fault",
@@ -34,7 +33,7 @@ _SHORT_ID = 16  # hex digits of an event id, as in notices
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--table", metavar="TABLE", help="only events of this table")
     parser.add_argument("--site", metavar="SITE", help="only events by this device: name, site id or short id")
-    parser.add_argument("--since", metavar="TIME", help=f"only events from this time: {_TIME}")
+    parser.add_argument("--since", metavar="TIME", help=f"only events from this time: {TIME_FORMS}")
     parser.add_argument("--until", metavar="TIME", help="only events up to this time")
     parser.add_argument("--verdict", choices=VERDICTS, help="only events with this verdict")
     parser.add_argument("--limit", type=int, metavar="N", help="show at most N events (default: all)")
@@ -51,8 +50,8 @@ def run(options: argparse.Namespace) -> int:
     query = EventQuery(
         table=options.table,
         site=options.site,
-        since_ms=None if options.since is None else time_ms(options.since),
-        until_ms=None if options.until is None else time_ms(options.until),
+        since_ms=None if options.since is None else parse_time(options.since),
+        until_ms=None if options.until is None else parse_time(options.until),
         verdict=options.verdict,
         bytes=options.bytes,
         verify=options.verify,

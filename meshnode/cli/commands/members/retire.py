@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import argparse
 
+from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.members import only_authority
 from meshnode.cli import connect
-from meshnode.cli.commands.device.evict import time_ms
 from meshnode.cli.commands.members.members import print_acknowledgements
 from meshnode.cli.output import print_one, print_warnings, printable
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
@@ -28,8 +28,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--at",
         metavar="TIME",
-        help="the cutoff: 2026-11-30, 2026-11-30T17:00 (UTC unless an offset is given), or milliseconds since 1970 "
-        "(default: now)",
+        help=f"the cutoff: {TIME_FORMS} (default: now)",
     )
     parser.add_argument(
         "--and-whom-it-let-in",
@@ -42,7 +41,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Ask for confirmation, then retire the device."""
-    at_ms = None if options.at is None else time_ms(options.at)
+    at_ms = None if options.at is None else parse_time(options.at)
     views = connect.read(options, lambda node: node.members())
     member, alone = find_member_view(options.site, views), not options.and_whom_it_let_in
     last = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""

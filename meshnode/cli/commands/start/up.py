@@ -1,7 +1,8 @@
 """Run the node in the foreground. If the home has no node yet, create a mesh first.
 
-A line on standard error reports when the node is up. Ctrl-C or SIGTERM stops it, and SIGHUP reloads config.toml.
-Options override config.toml for this run. To run the node in the background, use `meshnode service install`.
+A line on standard error reports when the node is up. Ctrl-C, SIGTERM or `meshnode stop` stops it, and SIGHUP reloads
+config.toml. Options override config.toml for this run. To run the node in the background, use
+`meshnode service install`.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ async def _up(options: argparse.Namespace) -> None:
     stop = asyncio.Event()
     _stop_on_signals(stop)
     config = _config(home.config, options)
-    async with Node(home, config=config, lock=found) as node, serve_node(node, home, config):
+    async with Node(home, config=config, lock=found) as node, serve_node(node, home, config, stop):
         tune_gc()
         reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
         status = await node.status()

@@ -1,4 +1,8 @@
-"""List the rows of a table, ordered by the bytes of their keys."""
+"""List the rows of a table, as it is now or as it was.
+
+Rows are sorted by key. JSON output without --where, --order or --at keeps the order of the encoded keys, in which
+shorter text comes first.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +12,13 @@ from typing import TYPE_CHECKING
 
 from meshnode.api.interface import ROWS_PER_PAGE, Operations
 from meshnode.api.json_values import to_json_builtins
+from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.common import RowView
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table
-from meshnode.cli.output import JsonRows, print_table
-from meshnode.errors import UsageError
+from meshnode.cli.commands.tables.query import add_timeout
+from meshnode.cli.output import JsonRows, print_table, print_warnings
+from meshnode.errors import NotFoundError, UsageError
 
 if TYPE_CHECKING:
     from meshnode.node.read_only import ReadOnlyNode
@@ -21,6 +27,12 @@ if TYPE_CHECKING:
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument("--limit", type=int, metavar="N", help="show at most N rows (default: all)")
+    parser.add_argument("--where", metavar="SQL", help="show only the rows that match this SQL condition")
+    parser.add_argument(
+        "--order", metavar="COLUMNS", help="sort by these comma-separated columns; `COLUMN desc` sorts descending"
+    )
+    parser.add_argument("--at", metavar="TIME", help=f"show the table as it was at this time: {TIME_FORMS}")
+    add_timeout(parser, "stop filtering and sorting")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -34,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
 async def _rows(options: argparse.Namespace) -> None:
     async with connect.open_for_reading(options) as operations:
         table = await find_table(operations, options.table)
-        pages = _pages(operations, table.table, options.limit)
+        pages = _selected_pages(operations, table.table, options)
         if options.output in ("json", "jsonl"):
             printer = JsonRows(options.output)
             async for page in pages:
@@ -43,6 +55,41 @@ async def _rows(options: argparse.Namespace) -> None:
             return
         names = [column.name for column in (*table.key, *table.columns)]
         print_table([to_json_builtins(row.flat()) async for page in pages for row in page], names)
+
+
+async def _selected_pages(
+    operations: Operations | ReadOnlyNode, table: str, options: argparse.Namespace
+) -> AsyncIterator[list[RowView]]:
+    is_plain = options.where is None and options.order is None and options.at is None
+    if not (is_plain and options.output in ("json", "jsonl")):
+        found = operations.find_rows(
+            table,
+            where=options.where or "",
+            order_by=[] if options.order is None else [_order_term(each) for each in options.order.split(",")],
+            at_ms=None if options.at is None else parse_time(options.at),
+            limit=options.limit,
+            timeout_s=options.timeout,
+        )
+        page = None
+        try:
+            async for page in found:
+                yield page.rows
+        except NotFoundError:  # a running node of an older release has only `rows`
+            if page or not is_plain:
+                raise
+        else:
+            print_warnings(page.warnings if page else [])
+            return
+    async for rows in _pages(operations, table, options.limit):
+        yield rows
+
+
+def _order_term(text: str) -> str:
+    """Convert `due desc` to `-due`."""
+    name, _, direction = text.strip().rpartition(" ")
+    if name and direction.lower() in ("asc", "desc"):
+        return ("-" if direction.lower() == "desc" else "") + name.strip()
+    return text.strip()
 
 
 async def _pages(operations: Operations | ReadOnlyNode, table: str, limit: int | None) -> AsyncIterator[list[RowView]]:

@@ -44,7 +44,7 @@ def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChang
         if not (each.exact and exact[each.row[0], each.column] > _TYPED_ROWS):  # such as a random id for every row
             by_table.setdefault(each.row[0], {}).setdefault(each.row[1], []).append(each)
     for table_no, by_key in by_table.items():
-        for key, events in whole_rows.paged_histories(workspace.tx, table_no, list(by_key)):
+        for key, events in whole_rows.histories(workspace.tx, table_no, list(by_key)):
             for each in by_key[key]:
                 yield from _settle(workspace, workspace.tables[table_no], each, events)
 

@@ -35,7 +35,7 @@ def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
         (table.no,),
     )
     provenance, found = workspace.provenance(table), dict[bytes, list[Values]]()
-    for _, events in whole_rows.paged_histories(workspace.tx, table.no, [key for (key,) in absent]):
+    for _, events in whole_rows.histories(workspace.tx, table.no, [key for (key,) in absent]):
         birth = events[0] if events and provenance.came_with_migration(events[0].rank) else None
         if birth and birth.columns is not None and provenance.order(birth.rank) is not Order.OLDER:
             found.setdefault(_digest(table, dict(birth.columns)), []).append(dict(birth.key or {}))

@@ -77,7 +77,7 @@ class Matcher:
         """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
         tx, table = workspace.tx, self._table
         thinned = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
-        for key, events in whole_rows.histories(tx, table.no, self._doubts).items():
+        for key, events in whole_rows.histories(tx, table.no, list(self._doubts)):
             doubt, base, stored = self._doubts[key], base_rows.get(tx, (table.no, key)), store_rows.load(tx, table, key)
             if base is None or base.unsigned is None or stored is None:
                 continue

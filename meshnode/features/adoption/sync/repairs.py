@@ -157,7 +157,7 @@ def restore_row(
     stored = store_rows.load(workspace.tx, table, key)
     if stored is None:
         return []
-    logged = whole_rows.undeleted(whole_rows.histories(workspace.tx, table.no, [key])[key])
+    logged = whole_rows.undeleted(whole_rows.history(workspace.tx, table.no, key))
     values = {**(known or {}), **logged, **stored.values, **(edit or {})}
     return create_row(
         workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values}

@@ -1,0 +1,71 @@
+"""Show who changed a row and when, newest first, with old and new values. The row may be deleted.
+
+Times are in UTC, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong because
+earlier events are missing on this device.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+
+from meshnode.api.interface import HISTORY_PER_PAGE
+from meshnode.api.json_values import to_json_builtins
+from meshnode.api.views.history import HistoryEntry
+from meshnode.cli import connect
+from meshnode.cli.columns import find_key
+from meshnode.cli.output import Row, cell, print_many, print_table, print_warnings
+from meshnode.errors import UsageError
+from meshnode.model.formatting import time_text
+
+_SHORT = 8  # digits of a site id
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
+    parser.add_argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="all key columns of the row")
+    parser.add_argument("--limit", type=int, metavar="N", help="show only the last N changes (default: all)")
+
+
+def run(options: argparse.Namespace) -> int:
+    """Print the history."""
+    if options.limit is not None and options.limit < 1:
+        raise UsageError("--limit must be at least 1")
+    entries, warnings = connect.run(_history(options))
+    if options.output in ("json", "jsonl"):
+        print_many(entries, options.output)
+    else:
+        reused = ["row"] if any(entry.incarnation > 1 for entry in entries) else []
+        lines = [line for entry in entries for line in _lines(entry)]
+        print_table(lines, ["time", "device", *reused, "action", "column", "old", "new"])
+    print_warnings(warnings)
+    return 0
+
+
+async def _history(options: argparse.Namespace) -> tuple[list[HistoryEntry], list[str]]:
+    async with connect.open_for_reading(options) as operations:
+        table, key = await find_key(operations, options.table, options.fields, "history")
+        entries: list[HistoryEntry] = []
+        while True:
+            limit = options.limit - len(entries) if options.limit else HISTORY_PER_PAGE
+            page = await operations.history(table, key, before=entries[-1].event if entries else None, limit=limit)
+            entries += page.entries
+            if not page.more or len(entries) == options.limit:
+                return entries, page.warnings
+
+
+def _lines(entry: HistoryEntry) -> Iterator[Row]:
+    """Yield one line per column. Only the first names the time and the device."""
+    head = {
+        "time": time_text(entry.time_ms),
+        "device": entry.name or entry.site[:_SHORT],
+        "row": entry.incarnation,
+        "action": entry.action,
+    }
+    for change in entry.changes:
+        old = "" if entry.action == "insert" else cell(to_json_builtins(change.old))
+        new = {} if entry.action == "delete" else {"new": to_json_builtins(change.new)}
+        yield {**head, "column": change.column, "old": old if entry.certain else f"{old} ?".lstrip(), **new}
+        head = {}
+    if head:
+        yield head

@@ -1,0 +1,102 @@
+"""Give a row, or a whole table, the values that it had at an earlier time.
+
+Deleted rows come back, edits are undone, and rows created since are deleted. The command shows these changes and asks
+first. They are ordinary writes: they sync to the other devices, and can be reverted in turn.
+
+A row is skipped if this device may lack its history, for example after `compact`; the exit code is then 1.
+"""
+
+from __future__ import annotations
+
+import argparse
+
+from meshnode.api.json_values import to_json_builtins
+from meshnode.api.times import TIME_FORMS, parse_time
+from meshnode.api.views.common import Values
+from meshnode.api.views.history import RevertedRow, RevertReport
+from meshnode.cli import connect
+from meshnode.cli.columns import find_key, find_table
+from meshnode.cli.output import cell, print_note, print_result, print_warnings, printable
+from meshnode.cli.progress import status_line
+from meshnode.cli.prompts import add_yes, require_yes
+from meshnode.model.formatting import key_text, pluralize, time_text
+
+_ROWS_LISTED = 20
+_VALUE_CHARACTERS = 30
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
+    parser.add_argument(
+        "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="*", help="all key columns of one row (default: every row)"
+    )
+    parser.add_argument("--to", required=True, metavar="TIME", help=f"the time to go back to: {TIME_FORMS}")
+    parser.add_argument("--by", metavar="SITE", help="undo only this device's changes: name, site id or short id")
+    parser.add_argument("--dry-run", action="store_true", help="show the changes without making them")
+    add_yes(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Preview the revert, ask for confirmation, and write it."""
+    with status_line() as show:
+        show("Reading the history…")
+        key, preview = connect.run(_preview(options, parse_time(options.to)))
+    if options.dry_run or not preview.changed:
+        print_result(preview, options.output, _preview_text(preview))
+        print_warnings(preview.warnings)
+        return 1 if preview.skipped else 0
+    if not (options.yes and options.output in ("json", "jsonl")):
+        print_note(_preview_text(preview))
+    print_warnings(preview.warnings)
+    require_yes(options, f"Change {pluralize(preview.changed, 'row')} on every device?")
+    with status_line() as show:
+        show(f"Reverting {pluralize(preview.changed, 'row')}…")
+        report = connect.write(
+            options,
+            "revert",
+            lambda node: node.revert(
+                preview.table, key, to_ms=preview.to_ms, by=options.by, previewed=preview.position
+            ),
+        )
+    counts = f"{report.restored:,} restored, {report.updated:,} updated, {report.deleted:,} deleted"
+    print_result(report, options.output, f"Reverted {pluralize(report.changed, 'row')}: {counts}.")
+    print_warnings([each for each in report.warnings if each not in preview.warnings])
+    return 1 if report.skipped else 0
+
+
+async def _preview(options: argparse.Namespace, to_ms: int) -> tuple[Values | None, RevertReport]:
+    async with connect.open_for_reading(options) as operations:
+        key: Values | None = None
+        if options.fields:
+            table, key = await find_key(operations, options.table, options.fields, "revert")
+        else:
+            table = (await find_table(operations, options.table)).table
+        return key, await operations.preview_revert(table, key, to_ms=to_ms, by=options.by)
+
+
+def _preview_text(preview: RevertReport) -> str:
+    subject = f"{printable(preview.table)} to {time_text(preview.to_ms)}"
+    if not preview.rows:
+        return f"Reverting {subject} changes nothing."
+    counts = f"{preview.restored:,} to restore, {preview.updated:,} to update, {preview.deleted:,} to delete"
+    listed = preview.rows[:_ROWS_LISTED]
+    rest = preview.changed + preview.skipped - len(listed)
+    lines = [f"Reverting {subject}: {counts}.", *map(_row_text, listed)]
+    return "\n".join([*lines, f"  and {rest:,} more"] if rest else lines)
+
+
+def _row_text(row: RevertedRow) -> str:
+    cells = [
+        f"{printable(each.column)}: "
+        + " -> ".join(
+            _short(value)
+            for value in {"restore": [each.new], "delete": [each.old]}.get(row.action, [each.old, each.new])
+        )
+        for each in row.changes
+    ]
+    return f"  {row.action:7}  {printable(key_text(row.key))}  {row.reason or ', '.join(cells)}".rstrip()
+
+
+def _short(value: object) -> str:
+    text = cell(to_json_builtins(value))
+    return text if len(text) <= _VALUE_CHARACTERS else f"{text[:_VALUE_CHARACTERS]}…"

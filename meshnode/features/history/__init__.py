@@ -1,0 +1,1 @@
+"""Row history, past rows, reverts and ad hoc queries."""

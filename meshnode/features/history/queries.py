@@ -1,0 +1,146 @@
+"""Operations that read history and run queries. They do not load the engine or wait for the writer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from meshnode.api.interface import HISTORY_PER_PAGE, QUERY_S
+from meshnode.api.json_values import validate_value
+from meshnode.api.views.common import Value, Values
+from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
+from meshnode.errors import UsageError
+from meshnode.features.history.revert_plan import RevertPlan
+from meshnode.features.history.revert_report import Tally
+from meshnode.features.history.row_history import row_history
+from meshnode.features.history.row_search import Search, current_pages, past_pages
+from meshnode.features.history.table_history import Cutoff, TableHistory
+from meshnode.features.tables.live_query import LiveQuery, QueryLimits, run_once
+from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.where import Where, condition_of
+from meshnode.home.database_file import DatabaseFile
+from meshnode.limits import MIB
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import find_site, named_sites
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+
+_RESULT_BYTES: Final = 64 * MIB
+_LONGEST_S: Final = 3600.0
+
+
+class HistoryQueries:
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+
+    async def history(
+        self, table: str, key: Values, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
+    ) -> RowHistory:
+        runtime = self._runtime
+        if type(limit) is not int or limit < 1:
+            raise UsageError(f"`limit` must be a positive integer, not {limit!r}")
+        await runtime.files.flush()
+        return await runtime.storage.read(
+            lambda tx: row_history(
+                TableHistory(tx, table, runtime.membership(tx)), key, before, min(limit, HISTORY_PER_PAGE)
+            )
+        )
+
+    def find_rows(
+        self,
+        table: str,
+        *,
+        where: str = "",
+        params: Sequence[Value] = (),
+        order_by: Sequence[str] = (),
+        at_ms: int | None = None,
+        limit: int | None = None,
+        offset: int = 0,
+        timeout_s: float = QUERY_S,
+    ) -> AsyncIterator[RowPage]:
+        async def stream() -> AsyncIterator[RowPage]:
+            runtime = self._runtime
+            runtime.check_open()
+            condition = condition_of(Where(where, *_parameters(params)), RowType.of(table, dict))
+            search = Search(table, condition, order_by, limit, offset, _time_limit(timeout_s))
+            await runtime.files.flush()
+            file = runtime.storage.file
+            if at_ms is None:
+                pages = current_pages(file, search)
+            else:
+                pages = past_pages(file, search, _time("at_ms", at_ms), runtime.membership)
+            thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-rows")
+            try:
+                while page := await asyncio.wrap_future(thread.submit(next, pages, None)):
+                    yield page
+            finally:
+                thread.submit(pages.close)
+                thread.shutdown(wait=False)
+
+        return stream()
+
+    async def run_query(self, sql: str, params: Sequence[Value] = (), *, timeout_s: float = QUERY_S) -> QueryResult:
+        runtime = self._runtime
+        runtime.check_open()
+        await runtime.files.flush()
+        paths = await runtime.storage.read(_query_paths)
+        files = [DatabaseFile(path) for each in paths if (path := runtime.home.path / each).exists()]
+        return await limited_query([*files, runtime.storage.file], sql, params, timeout_s)
+
+    async def preview_revert(
+        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None
+    ) -> RevertReport:
+        def preview(tx: Tx) -> RevertReport:
+            plan = plan_revert(tx, self._runtime, table, to_ms, by)
+            tally = Tally(plan)
+            for steps in plan.steps(key):
+                for step in steps:
+                    tally.add(step.view)
+            return tally.report()
+
+        await self._runtime.files.flush()
+        return await self._runtime.storage.read_isolated(preview)
+
+
+async def limited_query(
+    files: Sequence[DatabaseFile], sql: str, params: Sequence[Value], timeout_s: float
+) -> QueryResult:
+    """Run a SELECT in the first of `files` that has its tables."""
+    limits, values = QueryLimits(_time_limit(timeout_s), _RESULT_BYTES), _parameters(params)
+    query, rows = await run_once(lambda: LiveQuery(files, sql, values, dict, None, limits))
+    return QueryResult(columns=query.columns, rows=rows)
+
+
+def plan_revert(
+    tx: Tx, runtime: Runtime, table: str, to_ms: int, by: str | None, previewed: int | None = None
+) -> RevertPlan:
+    """Check the arguments of a revert and return its plan."""
+    membership = runtime.membership(tx)
+    site = None if by is None else find_site(by, named_sites(tx, membership.members()))
+    return RevertPlan(TableHistory(tx, table, membership), Cutoff(_time("to_ms", to_ms), site), previewed)
+
+
+def _query_paths(tx: Tx) -> list[str]:
+    """Return the adopted files whose tables have their replicated names, which show the rows as applications do."""
+    files = sorted(adopted_files.read_all(tx), key=lambda file: not file.options.primary)
+    return [file.path for file in files if file.options.schema == "main"]
+
+
+def _parameters(params: Sequence[Value]) -> list[Value]:
+    if isinstance(params, str | bytes) or not isinstance(params, Sequence):
+        raise UsageError(f"`params` must be a list of values, not {type(params).__name__}")
+    return [validate_value(each) for each in params]
+
+
+def _time(name: str, value: int) -> int:
+    if type(value) is not int or value < 0:
+        raise UsageError(f"`{name}` must be a whole number of milliseconds since 1970, not {value!r}")
+    return value
+
+
+def _time_limit(seconds: float) -> float:
+    if not isinstance(seconds, int | float) or not 0 < seconds <= _LONGEST_S:
+        raise UsageError(f"the time limit must be above 0 and at most {_LONGEST_S:.0f} seconds, not {seconds!r}")
+    return seconds

@@ -1,0 +1,103 @@
+"""List the changes of one row with their old and new values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import zip_longest
+from typing import Any
+
+from meshnode.api.interface import PAGE_BYTES, values_size
+from meshnode.api.views.common import Values
+from meshnode.api.views.history import CellChange, HistoryEntry, RowHistory
+from meshnode.errors import UsageError
+from meshnode.features.history.table_history import TableHistory, time_of
+from meshnode.merge.rows import RowFold
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.formatting import quoted
+from meshnode.model.hlc import Rank
+from meshnode.model.site import site_text
+from meshnode.model.tokens import is_internal
+from meshnode.runtime.site_lookup import named_sites
+from meshnode.store.tables.queries import presentable
+
+
+def row_history(history: TableHistory, key: Values, before: str | None, limit: int) -> RowHistory:
+    """Return a page of a row's history, newest first."""
+    names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
+    ranked = [
+        each
+        for incarnation, (key_bytes, _) in enumerate(history.states_of(key), 1)
+        for each in _entries(history, [event for _, event in history.events(key_bytes)], names, incarnation)
+    ]
+    entries = [entry for _, entry in sorted(ranked, key=lambda each: each[0], reverse=True)]
+    if before is not None:
+        ids = [entry.event for entry in entries]
+        if before not in ids:
+            raise UsageError(f"`before` must be an event in this row's history, not {quoted(before)}")
+        entries = entries[ids.index(before) + 1 :]
+    page, room = [], PAGE_BYTES
+    for entry in entries[:limit]:
+        page.append(entry)
+        if (room := room - changes_size(entry.changes)) <= 0:
+            break
+    return RowHistory(
+        table=history.table.text,
+        key=key,
+        entries=page,
+        more=len(page) < len(entries),
+        warnings=history.completeness.log_warnings(),
+    )
+
+
+def cell_changes(names: Sequence[str], old: Mapping[str, Any], new: Mapping[str, Any]) -> list[CellChange]:
+    """Pair the old and new values of these columns, leaving out the internal ones."""
+    return [
+        CellChange(column=name, old=presentable(old.get(name)), new=presentable(new.get(name)))
+        for name in names
+        if not is_internal(name)
+    ]
+
+
+def changes_size(changes: Sequence[CellChange]) -> int:
+    """Estimate the size of changes in bytes."""
+    return sum(values_size({"old": each.old, "new": each.new}) for each in changes)
+
+
+def _entries(
+    history: TableHistory, events: Sequence[Event], names: Mapping[bytes, str], incarnation: int
+) -> Iterator[tuple[Rank, HistoryEntry]]:
+    row = RowFold(None)
+    state, columns = row.state, history.table.columns
+    for event, following in zip_longest(events, events[1:]):
+        cells, time_ms = history.cells(event), event.hlc.physical
+        shown = [name for name in columns if name in (row.values if cells is None else cells)]
+        replaced = [state.upsert, *map(state.columns.get, columns if cells is None else cells)]
+        entry = HistoryEntry(
+            event=event.event_id.hex(),
+            time_ms=time_ms,
+            site=site_text(event.site),
+            name=names.get(event.site, ""),
+            action="delete" if cells is None else "insert" if _inserts(history, row, event, cells) else "update",
+            changes=cell_changes(shown, row.values, cells or {}),
+            certain=history.completeness.has_preceding(
+                min(time_of(each or state.tombstone) for each in replaced), time_ms
+            ),
+            incarnation=incarnation,
+        )
+        # A device signs a delete before it inserts a key again, which the user did not ask for.
+        marks_insert = following is not None and following.site == event.site and following.columns is not None
+        if cells is not None or state.exists or not (marks_insert and entry.certain):
+            yield event.rank, entry
+        if cells is None:
+            row.delete(event.rank)
+        else:
+            row.upsert(event.rank, cells)
+
+
+def _inserts(history: TableHistory, row: RowFold, event: Event, cells: Mapping[str, Any]) -> bool:
+    """Return whether a write creates the row. After another device's delete, a partial one is an offline edit."""
+    tombstone = row.state.tombstone
+    if row.state.exists or tombstone is None:
+        return not row.state.exists
+    return tombstone[SITE_OF_RANK] == event.site or history.table.columns.keys() <= cells.keys()

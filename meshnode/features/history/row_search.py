@@ -1,0 +1,157 @@
+"""Filter and sort a table's current or past rows, and split them into pages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from meshnode.api.interface import PAGE_BYTES, ROWS_PER_PAGE, values_size
+from meshnode.api.views.common import RowView, parse_table
+from meshnode.api.views.history import RowPage
+from meshnode.errors import NotFoundError
+from meshnode.features.history.table_history import Cutoff, TableHistory
+from meshnode.features.history.unwritten import UnwrittenCells
+from meshnode.features.tables.row_pages import RowPages, blaming, parse_order
+from meshnode.features.tables.where import Condition
+from meshnode.home.database_file import DatabaseFile
+from meshnode.model.formatting import did_you_mean, pluralize, quoted
+from meshnode.model.membership import Membership
+from meshnode.runtime.row_queries import row_view
+from meshnode.store.sqlite.connection import connect
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables import queries
+from meshnode.store.tables.definition import ReplicatedTable, quote
+
+
+class Search(NamedTuple):
+    """The arguments of `find_rows`."""
+
+    table: str
+    condition: Condition
+    order_by: Sequence[str]
+    limit: int | None
+    offset: int
+    timeout_s: float
+
+    def pages(self) -> RowPages:
+        """Return the pager of current rows. Raises UsageError for an invalid order, limit or offset."""
+        return RowPages(parse_table(self.table), self.condition, self.order_by, self.limit, self.offset)
+
+    def order(self, table: ReplicatedTable) -> list[tuple[str, bool]]:
+        """Return each sort column with whether it is descending. Raises NotFoundError for an unknown one."""
+        order, names = parse_order(self.order_by, self.condition.row_type), (*table.key_names, *table.columns)
+        for name, _ in order:
+            if name not in names:
+                raise NotFoundError(f"table {table.text!r} has no column {quoted(name)}{did_you_mean(name, names)}")
+        return order
+
+
+def current_pages(file: DatabaseFile, search: Search) -> Generator[RowPage]:
+    """Yield the matching rows. No snapshot stays open between pages."""
+
+    def rows() -> Iterator[tuple[RowView, bool]]:
+        pages = search.pages()
+        while not pages.done:
+            with reader.snapshot() as tx:
+                search.order(queries.Table(tx, *parse_table(search.table)).destination)
+                with tx.time_limit(search.timeout_s):
+                    page = pages.read(tx)
+            yield from ((row, True) for row in page)
+
+    with closing(file.reader()) as reader:
+        yield from _paged(rows(), [])
+
+
+def past_pages(
+    file: DatabaseFile, search: Search, at_ms: int, membership: Callable[[Tx], Membership]
+) -> Generator[RowPage]:
+    """Yield the matching rows of a past time, from a temporary copy that has the table's column affinities."""
+    search.pages()
+    with closing(connect(file.sqlite, "", file.key, isolation_level=None)) as connection:
+        copy = Tx(connection, no_fault)
+        with closing(file.reader()) as reader, reader.snapshot() as tx:
+            history = TableHistory(tx, search.table, membership(tx))
+            order = search.order(history.table)
+            with blaming(search.condition):
+                _create(copy, history.table)
+                _select(copy, history.table, search, order)  # reject an invalid condition before the copy is filled
+            doubts = _fill(copy, history, Cutoff(at_ms))
+        warnings = history.completeness.warnings(at_ms) if doubts else []
+        warnings += [f"{pluralize(doubts, 'row')} of the table may be wrong or missing"] if doubts else []
+        with blaming(search.condition), copy.time_limit(search.timeout_s):
+            copy.execute("CREATE TEMP TABLE meshnode_order (no INTEGER)")
+            copy.executemany("INSERT INTO meshnode_order VALUES (?)", _select(copy, history.table, search, order))
+        joined = f"meshnode_order CROSS JOIN {quote(history.table.text)} AS t ON meshnode_no = meshnode_order.no"
+        found = copy.execute(f"SELECT t.* FROM {joined} ORDER BY meshnode_order.rowid")  # noqa: S608
+        yield from _paged((_view(history.table, values) for values in found), warnings)
+
+
+def _create(copy: Tx, table: ReplicatedTable) -> None:
+    columns = ", ".join(f"{quote(each.name)} {each.affinity}" for each in (*table.key, *table.columns.values()))
+    own = "meshnode_no INTEGER PRIMARY KEY, meshnode_flags TEXT"
+    copy.execute("BEGIN")
+    copy.execute(f"CREATE TABLE {quote(table.text)} ({own}, {columns})")
+
+
+def _fill(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
+    """Copy the rows of a past time. Return the number of rows whose past is uncertain, including absent ones."""
+    table, unwritten, doubts = history.table, UnwrittenCells(history), 0
+    insert = f"INSERT INTO {quote(table.text)} VALUES (NULL, ?{', ?' * (len(table.key) + len(table.columns))})"  # noqa: S608
+    for key_bytes, state in history.states():
+        key, certain = queries.key_of(key_bytes), True
+        if not table.resolves(key):
+            continue
+        if cutoff.affects(state):
+            state, values, certain, _ = history.past(key_bytes, state, history.current(key, state), cutoff)
+        elif (row := history.rows.get(key)) is not None:
+            values = row.columns
+        else:
+            continue
+        doubts += not certain
+        if state.exists:
+            carried = {name: value for name, value in unwritten.renamed(values).items() if name not in state.columns}
+            values, written = {**values, **carried}, {*state.columns, *carried}
+            # One letter each for certain and incomplete, then one per column: written, cleared or unmaterialized.
+            flags = "ny"[certain] + "ny"[history.whole_rows.is_incomplete(key_bytes, state)]
+            flags += "".join("w" if name in written else "c" if state.tombstone else "u" for name in table.columns)
+            copy.execute(insert, (flags, *(key[each.name] for each in table.key), *map(values.get, table.columns)))
+    return doubts
+
+
+def _select(copy: Tx, table: ReplicatedTable, search: Search, order: Sequence[tuple[str, bool]]) -> Any:
+    terms = [quote(name) + (" DESC" if descending else "") for name, descending in order]
+    terms += [quote(each.name) for each in table.key]
+    return copy.execute(
+        f"SELECT meshnode_no FROM {quote(table.text)} WHERE ({search.condition.sql or 1}\n)"  # noqa: S608
+        f" ORDER BY {', '.join(terms)} LIMIT {-1 if search.limit is None else search.limit} OFFSET {search.offset}",
+        search.condition.parameters,
+    ).fetchall()
+
+
+def _view(table: ReplicatedTable, values: Sequence[Any]) -> tuple[RowView, bool]:
+    _, (certain, incomplete, *kinds), *cells = values
+    key = {each.name: value for each, value in zip(table.key, cells, strict=False)}
+    found = list(zip(table.columns, kinds, cells[len(key) :], strict=True))
+    row = queries.Row(
+        key,
+        {name: queries.presentable(value) for name, kind, value in found if kind != "u"},
+        b"",
+        [name for name, kind, _ in found if kind == "c"],
+        [name for name, kind, _ in found if kind == "u"],
+        incomplete == "y",
+    )
+    return row_view(row), certain == "y"
+
+
+def _paged(rows: Iterable[tuple[RowView, bool]], warnings: list[str]) -> Iterator[RowPage]:
+    page, room = RowPage(rows=[], warnings=warnings), PAGE_BYTES
+    for row, certain in rows:
+        if len(page.rows) == ROWS_PER_PAGE or room <= 0:
+            yield page
+            page, room = RowPage(rows=[], warnings=warnings), PAGE_BYTES
+        if not certain:
+            page.uncertain.append(len(page.rows))
+        page.rows.append(row)
+        room -= values_size(row.flat())
+    yield page

@@ -1,0 +1,103 @@
+"""The operation that writes a revert."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.api.interface import values_size
+from meshnode.api.views.common import Values, parse_table
+from meshnode.api.views.history import RevertedRow, RevertReport
+from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.core.context import Context
+from meshnode.features.adoption.sync.limits import payloads
+from meshnode.features.history.queries import plan_revert
+from meshnode.features.history.revert_plan import CHANGED_SINCE, Step
+from meshnode.features.history.revert_report import Tally
+from meshnode.features.tables.reinserts import insert_over
+from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.limits import MIB
+from meshnode.model.formatting import pluralize
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import queries, row_states
+
+BATCH_ROWS: Final = 10_000  # per transaction
+_BATCH_BYTES: Final = 32 * MIB
+
+
+class RevertService:
+    def __init__(self, runtime: Runtime, transactions: TransactionScope) -> None:
+        self._runtime = runtime
+        self._transactions = transactions
+
+    async def revert(
+        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
+    ) -> RevertReport:
+        self._transactions.check_outside()
+        runtime = self._runtime
+
+        def next_batch(after: bytes, tx: Tx) -> tuple[Tally, list[list[Step]], bool]:
+            plan = plan_revert(tx, runtime, table, to_ms, by, previewed)
+            batch, size = [], 0
+            for steps in plan.steps(key, after):
+                batch.append(steps)
+                size += sum(len(step.key_bytes) + values_size(step.cells or {}) for step in steps)
+                if key is None and (len(batch) == BATCH_ROWS or size >= _BATCH_BYTES):
+                    return Tally(plan), batch, True
+            return Tally(plan), batch, False
+
+        await runtime.files.flush()
+        hidden = await runtime.storage.read(_hidden_rows)
+        tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, b""))
+        while batch:
+            for row in await runtime.write(partial(_write, table, batch)):
+                tally.add(row)
+            if not more:
+                break
+            _, batch, more = await runtime.storage.read_isolated(partial(next_batch, batch[-1][-1].key_bytes))
+        hidden = await runtime.storage.read(_hidden_rows) - hidden
+        warning = f"an adopted file now hides {pluralize(hidden, 'more row')}; `meshnode conflicts` says why"
+        return tally.report([warning] if hidden > 0 else [])
+
+
+def _write(table: str, batch: Sequence[Sequence[Step]], engine: Engine) -> list[RevertedRow]:
+    """Write the rows that have not changed since they were planned, as one changeset."""
+    context = engine.context
+
+    def write(tx: Tx) -> list[RevertedRow]:
+        table_no = require_table(context, tx, *parse_table(table))[1].no
+        rows, changes = [], []
+        for steps in batch:
+            if all(row_states.get(tx, table_no, step.key_bytes) == step.state for step in steps):
+                rows += [step.view for step in steps]
+                changes += [change for step in steps for change in _changes(context, tx, table, step)]
+            else:
+                rows.append(replace(steps[0].view, action="skip", changes=[], reason=CHANGED_SINCE))
+        if changes:
+            write_changes(context, tx, changes, changeset=True)
+        return rows
+
+    return context.transact(write)
+
+
+def _changes(context: Context, tx: Tx, table: str, step: Step) -> Iterator[LocalChange]:
+    if step.view.action == "skip":
+        return
+    entry, destination = require_table(context, tx, *parse_table(table))
+    change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes))
+    if step.cells is None:
+        yield change(None)
+        return
+    first, *rest = map(change, payloads(step.cells, len(step.key_bytes)))
+    yield from insert_over(context, destination, step.state, first) if step.view.action == "restore" else [first]
+    yield from rest
+
+
+def _hidden_rows(tx: Tx) -> int:
+    """Count the rows that adopted files cannot show, for example because their parent is deleted."""
+    return int(tx.execute("SELECT count(*) FROM meshnode_file_conflicts WHERE active").fetchone()[0])

@@ -1,0 +1,140 @@
+"""Work out a table's past rows from their merge states and the log.
+
+A cell that has not changed since is taken from the table, so only changed cells depend on retained history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import Values, parse_table
+from meshnode.codec import cbor
+from meshnode.errors import NotFoundError
+from meshnode.features.history.completeness import Completeness
+from meshnode.merge.rows import RowState, fold
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.formatting import key_text
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.membership import Membership
+from meshnode.model.tokens import token_name
+from meshnode.store.log import event_log, held, schema_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import queries, row_states, token_keys
+from meshnode.store.tables.whole_rows import WholeRows
+
+
+class Cutoff(NamedTuple):
+    """Selects the events after a time: all of them, or those of one site."""
+
+    at_ms: int
+    site: bytes | None = None
+
+    def excludes(self, rank: Rank | None) -> bool:
+        """Return whether the event with this rank is among them."""
+        return rank is not None and time_of(rank) > self.at_ms and self.site in (None, rank[SITE_OF_RANK])
+
+    def affects(self, state: RowState) -> bool:
+        """Return whether a row would be in another state without these events."""
+        return any(map(self.excludes, _ranks(state)))
+
+
+class PastRow(NamedTuple):
+    """A row as it is without the events that a cutoff excludes."""
+
+    state: RowState
+    values: Values  # of the written cells
+    certain: bool  # no missing event can make a difference
+    events: list[tuple[int, Event]]  # all of the row's events, with their log positions
+
+
+def time_of(rank: Rank | None) -> int:
+    """Return the time of an event, or -1 for none."""
+    return -1 if rank is None else hlc_of_rank(rank).physical
+
+
+class TableHistory:
+    """The history of one table within one snapshot. Raises NotFoundError for an unknown table."""
+
+    def __init__(self, tx: Tx, name: str, membership: Membership) -> None:
+        self.tx = tx
+        self.membership = membership
+        self.rows = queries.Table(tx, *parse_table(name))
+        self.table = self.rows.destination
+        entry = self.rows.entry
+        self.definitions = schema_records.definitions_of(tx, entry.schema, entry.name)
+        self.completeness = Completeness(tx, self.table.no, membership, self.definitions)
+        self.whole_rows = WholeRows(tx, entry, self.table)
+
+    def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
+        """Yield the encoded key and state of every live or deleted row after a key."""
+        while page := row_states.page(self.tx, self.table.no, after, 1000):
+            yield from ((key, state) for key, state, _ in page)
+            after = page[-1][0]
+
+    def states_of(self, key: Values) -> list[tuple[bytes, RowState]]:
+        """Return the rows that have had a key, oldest first. An adopted table can reuse an id. Raises NotFoundError."""
+        stored = self.rows.find(validate_values(key))
+        if stored is None:
+            is_forgotten = held.is_forgotten(self.tx, self.table.no, cbor.encode(dict(key)))
+            why = "it was forgotten on this device" if is_forgotten else "this device knows no such row"
+            raise NotFoundError(f"table {self.table.text!r} has no history for {key_text(key)}: {why}")
+        if not self.table.has_token:
+            return [(stored.key_bytes, stored.state)]
+        column = self.table.key[0].name
+        found = sorted(token_keys.rows_with_id(self.tx, self.table.no, column, key[column]), key=lambda row: row[0])
+        return [(cbor.encode({column: key[column], token_name(column): token}), state) for token, state in found]
+
+    def events(self, key: bytes) -> list[tuple[int, Event]]:
+        """Return a row's events with their positions, oldest first, without revoked ones that await their purge."""
+        found = event_log.of_row(self.tx, self.table.no, key)
+        return [each for each in found if self.membership.judge(each[1].site, each[1].hlc) is None]
+
+    def cells(self, event: Event) -> Mapping[str, Any] | None:
+        """Return the values that an event writes, under the columns' current names, or None for a delete."""
+        return None if event.columns is None else self.table.accepted(event.columns)
+
+    def current(self, key: Values, state: RowState) -> Values:
+        """Return the values of a row's written cells."""
+        row = self.rows.get(key) if state.exists else None
+        values = self.rows.recalled(state) if row is None else row.columns
+        return {name: value for name, value in values.items() if name in state.columns}
+
+    def past(self, key: bytes, state: RowState, current: Values, cutoff: Cutoff) -> PastRow:
+        """Return a row without the events that the cutoff excludes."""
+        events = self.events(key)
+        kept = [(event.rank, self.cells(event)) for _, event in events if not cutoff.excludes(event.rank)]
+        unchanged = {name: rank for name, rank in state.columns.items() if not cutoff.excludes(rank)}
+        known: list[tuple[Rank | None, Mapping[str, Any] | None]] = [(state.tombstone, None), (state.upsert, {})]
+        known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]
+        past = fold(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
+
+        def is_last(rank: Rank | None) -> bool:
+            return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms)
+
+        if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again
+            changed = self.table.columns.keys() - unchanged.keys()
+        else:
+            changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
+        logged = {event.rank for _, event in events}
+        certain = (
+            all(rank in logged for rank in _ranks(state) if cutoff.excludes(rank))
+            and not any(
+                self.completeness.is_from_elsewhere(event) for _, event in events if cutoff.excludes(event.rank)
+            )
+            and (bool(unchanged) or is_last(past.state.upsert))
+            and (not past.state.exists or all(is_last(past.state.columns.get(name)) for name in changed))
+            and all(name in past.values for name in unchanged if name in self.table.columns)
+        )
+        return PastRow(past.state, past.values, certain or self._born_after(key, cutoff), events)
+
+    def _born_after(self, key: bytes, cutoff: Cutoff) -> bool:
+        if not self.table.has_token or cutoff.site is not None:
+            return False
+        return token_keys.born_ms(queries.key_of(key)[self.table.key[1].name]) > cutoff.at_ms
+
+
+def _ranks(state: RowState) -> set[Rank | None]:
+    return {state.tombstone, state.upsert, *state.columns.values()}

@@ -1,0 +1,64 @@
+"""Choose the value for a cell that had no event at the time to which a row is reverted."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from meshnode.api.views.common import Values
+from meshnode.features.history.table_history import TableHistory
+from meshnode.store.tables import pending_rows
+
+if TYPE_CHECKING:
+    from meshnode.features.adoption.sync.bindings import Binding
+
+
+class UnwrittenCells:
+    """An event cannot make a cell unwritten again, so a revert writes the value that SQL showed for it."""
+
+    def __init__(self, history: TableHistory) -> None:
+        self._history = history
+        self._file_columns = [column for each in history.definitions if each.file for column in each.columns]
+
+    def renamed(self, values: Values) -> Values:
+        """Return the values that a row has under the former names of an adopted file's columns."""
+        return {name: values[former] for name, former in self._renames.items() if former in values}
+
+    def may_be_renamed(self, values: Values) -> bool:
+        """Return whether the row has a column that a file has lost, in a migration that this device has not run."""
+        files = [{column.name for column in each.columns} for each in self._history.definitions if each.file]
+        lost = {name for name in values for names in files if name not in names}
+        return bool(lost - {*self._renames.values(), *(self._binding.once_dropped if self._binding else ())})
+
+    def shown(self, values: Values) -> Values:
+        """Return what each column shows if it is unwritten. A NOT NULL column without a default is left out."""
+        return {**self._defaults, **self.renamed(values)}
+
+    @cached_property
+    def _binding(self) -> Binding | None:
+        tx, number = self._history.tx, self._history.table.no
+        if number not in pending_rows.adopted_tables(tx):
+            return None
+        from meshnode.features.adoption.sync.bindings import read_binding  # slow to load, and rarely needed
+
+        return read_binding(tx, number)
+
+    @property
+    def _renames(self) -> dict[str, str]:
+        return {} if self._binding is None else self._binding.renamed
+
+    @cached_property
+    def _defaults(self) -> Values:
+        table, defaults = self._history.table, {}
+        for name, column in table.columns.items():
+            if column.shows_default:
+                defaults[name] = self._history.tx.execute(f"SELECT {column.default}").fetchone()[0]
+            elif not column.not_null:
+                defaults[name] = None
+        for each in self._file_columns:
+            value = each.default if each.filler is None and (each.not_null or table.has_token) else each.filler
+            if value is None and each.not_null:
+                defaults.pop(each.name, None)
+            else:
+                defaults[each.name] = value
+        return defaults

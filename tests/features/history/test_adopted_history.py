@@ -1,0 +1,77 @@
+"""History and reverts of adopted files, whose integer ids can be reused."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+SCHEMA = """
+CREATE TABLE lists (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
+CREATE TABLE items (id INTEGER PRIMARY KEY, list INTEGER NOT NULL REFERENCES lists, title TEXT);
+INSERT INTO lists VALUES (1, 'shop'), (2, 'work');
+INSERT INTO items VALUES (1, 1, 'milk'), (2, 2, 'report');
+"""
+
+
+@pytest.fixture
+async def app(devices, clock, tmp_path):
+    (node,) = await devices.create("a")
+
+    async def sql(script):
+        with closing(sqlite3.connect(tmp_path / "app.db")) as db:
+            found = db.execute(script).fetchall() if script.startswith("SELECT") else db.executescript(script)
+        await node.run_query("SELECT 1")  # captures the file's writes
+        return found
+
+    await sql(SCHEMA)
+    await node.adopt_file(tmp_path / "app.db")
+    await node.put("lists", {"id": 2}, {"name": "job"})  # later captures are dated after this write
+    return node, sql
+
+
+async def mark(node, clock):
+    """Return a time between two captures, whose own times come from the system clock."""
+    then = clock.mark()
+    await node.put("notes", {"id": "tick"}, {})
+    return then
+
+
+async def test_a_reused_id_has_the_history_of_both_rows_and_reverts_to_the_first(app, clock):
+    node, sql = app
+    then = await mark(node, clock)
+    await sql("DELETE FROM items WHERE id = 1")
+    await sql("INSERT INTO items VALUES (1, 2, 'other')")
+    entries = (await node.history("items", {"id": 1})).entries
+    assert [(each.incarnation, each.action) for each in entries] == [(2, "insert"), (1, "delete"), (1, "insert")]
+    assert {change.column for each in entries for change in each.changes} == {"list", "title"}
+    past = [row.flat() async for page in node.find_rows("items", at_ms=then) for row in page.rows]
+    assert past == [{"id": 1, "list": 1, "title": "milk"}, {"id": 2, "list": 2, "title": "report"}]
+    report = await node.revert("items", {"id": 1}, to_ms=then)
+    assert (report.restored, report.deleted, report.warnings) == (1, 1, [])
+    assert await sql("SELECT * FROM items") == [(1, 1, "milk"), (2, 2, "report")]
+
+
+async def test_rows_from_before_the_adoption_are_not_deleted(app):
+    node, sql = app
+    report = await node.revert("items", to_ms=1_600_000_000_000)
+    assert (report.changed, report.skipped) == (0, 2)
+    assert len(await sql("SELECT * FROM items")) == 2
+
+
+async def test_a_revert_says_when_the_file_must_hide_a_row(app, clock):
+    node, sql = app
+    then = await mark(node, clock)
+    await sql("DELETE FROM items WHERE id = 1; DELETE FROM lists WHERE id = 1")
+    await sql("INSERT INTO lists VALUES (3, 'shop')")
+    report = await node.revert("lists", {"id": 1}, to_ms=then)
+    assert "hides 1 more row" in report.warnings[0]
+    assert (await node.run_query("SELECT count(*) AS n FROM lists")).rows == [{"n": 2}]
+
+
+async def test_a_revert_across_a_migration_keeps_renamed_and_added_columns_valid(app, clock):
+    node, sql = app
+    then = await mark(node, clock)
+    await sql("ALTER TABLE items RENAME title TO text; ALTER TABLE items ADD done INTEGER NOT NULL DEFAULT 0")
+    await sql("UPDATE items SET text = 'oops', done = 1 WHERE id = 1; DELETE FROM items WHERE id = 2")
+    await node.revert("items", to_ms=then)
+    assert await sql("SELECT * FROM items") == [(1, 1, "milk", 0), (2, 2, "report", 0)]
