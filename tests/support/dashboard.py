@@ -21,8 +21,9 @@ from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Page, P
 
 from meshnode import Node
 from meshnode.api.interface import ALL_EVENTS
-from meshnode.api.views.common import NoticeView, PeerView, Status
+from meshnode.api.views.common import NoticeView, PeerView, Status, Values
 from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
+from meshnode.api.views.history import RowHistory
 from meshnode.api.views.metrics import GAUGE, MetricView, labelled
 from meshnode.api.views.replication import AskedView, SyncRequest
 from meshnode.control.web.dashboard import Dashboard, serve_dashboard
@@ -92,6 +93,9 @@ class MeshInMemory(MemoryNode):
         self, query: EventQuery = ALL_EVENTS, *, after: int = 0, before: int | None = None, limit: int = EVENTS_PER_PAGE
     ) -> EventPage:
         return EventPage(events=[], position=0, more=False)
+
+    async def history(self, table: str, key: Values, *, before: str | None = None, limit: int = 0) -> RowHistory:
+        return RowHistory(table=table, key=key, entries=[])
 
     def changed(self, number: int, **values: Any) -> None:
         """Update the fields of one peer."""

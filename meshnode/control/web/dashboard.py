@@ -151,7 +151,7 @@ def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
 
         return LiveFragment(fragment.name, fragment.triggers, html, (fragment.name, page.name, *sorted(query.items())))
 
-    return [due(each) for each in (*shell, *page.fragments)]
+    return [due(each) for each in (*shell, *page.fragments) if each.is_live(query)]
 
 
 def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:

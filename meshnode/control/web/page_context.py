@@ -115,6 +115,7 @@ class Fragment:
     name: str
     triggers: frozenset[RefreshTrigger]
     context: Callable[[Web, Query], Awaitable[Context]]
+    is_live: Callable[[Query], bool] = field(default=lambda _query: True)  # if false, rendered only on page load
 
 
 @dataclass(frozen=True, slots=True)

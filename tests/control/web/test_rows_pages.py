@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,8 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
+from meshnode.control.web.display.local_time import exact_time, parse_local_time
+from meshnode.control.web.display.texts import absolute
 from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, display_value, key_of, key_token
 from meshnode.control.web.pages.rows import ROWS
 from meshnode.errors import UsageError
@@ -116,6 +119,84 @@ def test_a_null_a_cleared_column_and_one_never_written_look_different(browser: B
         page.wait_for_url("**/events/one?position=*")
         expect(page.locator("dd code", has_text=named)).to_be_visible()
         assert page.request.get(f"{served.origin}/events/named?id={named}&ms=1").status == 404
+
+
+def test_rows_are_sorted_filtered_and_exported(browser: Browser, served: Served) -> None:
+    served.do(served.node.add_table("stock", {"id": "INTEGER"}, {'the "name"': "TEXT", "count": "INTEGER"}))
+    names = {1: "=1+1", 2: "100% 'Rye'"}
+    rows = [RowChange(key={"id": at}, columns={'the "name"': names.get(at, "Milk"), "count": at}) for at in range(60)]
+    served.do(served.node.import_rows("stock", rows))
+    with visiting(browser, served) as (page, _):
+        go(page, served, "/tables/rows?table=stock")
+        keys, form = page.locator("#rows td.row-key"), page.locator("#filter")
+        for order in ("ascending", "descending"):
+            page.get_by_role("link", name="count").click()
+            expect(page.get_by_role("columnheader", name="count")).to_have_attribute("aria-sort", order)
+        page.locator("#pager-next").click()
+        expect(keys).to_have_text([str(at) for at in range(9, -1, -1)])
+        form.get_by_label("Value").fill("% 'rye")
+        form.get_by_label("Value").press("Enter")
+        expect(keys).to_have_text(["2"])
+        form.get_by_label("Where").select_option("count")
+        form.get_by_label("Comparison").select_option("is at most")
+        form.get_by_label("Value").fill("3")
+        form.get_by_label("Value").press("Enter")
+        expect(keys).to_have_text(["3", "2", "1", "0"])
+        form.get_by_label("As of").fill("teatime")
+        form.get_by_label("As of").press("Enter")
+        expect(page.locator("main").get_by_role("alert")).to_contain_text("invalid time")
+        page.get_by_text("Export", exact=True).click()
+        with page.expect_download() as started:
+            page.get_by_role("link", name="CSV").click()
+        lines = started.value.path().read_text(encoding="utf-8-sig").splitlines()
+        assert (started.value.suggested_filename, len(lines), lines[2]) == ("stock.csv", 61, '1,"\'=1+1",1')
+        assert page.request.get(f"{served.origin}/tables/export?table=stock&format=exe").status == 400
+
+
+def test_a_deleted_row_is_found_and_restored_after_a_preview(browser: Browser, served: Served) -> None:
+    node, key = served.node, {"id": "t1"}
+    served.do(node.add_table("tasks", {"id": "TEXT"}, {"title": "TEXT"}))
+    written_ms = served.do(node.put("tasks", key, {"title": SCRIPT})).hlc[0]
+    while served.do(node.remove("tasks", key)).hlc[0] == written_ms:  # a revert cannot split a millisecond
+        written_ms = served.do(node.put("tasks", key, {"title": SCRIPT})).hlc[0]
+    with visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
+        go(page, served, f"/tables/rows?table=tasks&at={written_ms}")
+        page.get_by_role("link", name="t1").click()
+        newest = page.locator("#history tbody tr").first
+        expect(newest).to_contain_text(re.compile(f"desk.*delete.*{re.escape(SCRIPT)}", re.DOTALL))
+        newest.get_by_role("link", name="Revert to before").click()
+        expect(page.locator("#reverted")).to_contain_text(SCRIPT)
+        assert (violations(page), overflows(page), served.do(node.get("tasks", key))) == ([], False, None)
+        page.get_by_role("button", name="Revert 1 row").click()
+        expect(page.locator("#said")).to_have_text("Reverted 1 row: 1 restored.")
+        expect(page.locator("#preview")).to_have_count(0)
+        assert served.do(node.get("tasks", key)).columns == {"title": SCRIPT}
+
+        served.do(node.put("tasks", key, {"title": "a mistake"}))
+        go(page, served, f"/tables/revert?table=tasks&to={written_ms}")
+        served.do(node.put("tasks", key, {"title": "written after the preview"}))
+        page.get_by_role("button", name="Revert 1 row").click()
+        expect(page.locator("#said")).to_contain_text("Reverted 0 rows: 1 skipped.")
+        assert served.do(node.get("tasks", key)).columns == {"title": "written after the preview"}
+
+
+@pytest.fixture
+def east_of_utc() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "IST-5:30")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("east_of_utc")
+def test_typed_times_are_local_unless_they_name_an_offset() -> None:
+    at_ms = 1_700_000_000_000
+    local = absolute(at_ms)
+    for text in (local, local[:19], "2023-11-14 18:43:20 UTC-3:30", "2023-11-14T22:13:20Z", str(at_ms), "1 min ago"):
+        assert parse_local_time(text, at_ms + 60_000) == at_ms
+    assert exact_time(at_ms + 7) == "2023-11-15 03:43:20.007 UTC+5:30"
+    assert parse_local_time(exact_time(at_ms + 7), 0) == at_ms + 7
 
 
 def test_digest_sync_and_class_actions_work(browser: Browser, served: Served) -> None:

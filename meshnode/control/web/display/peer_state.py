@@ -39,9 +39,9 @@ def lag_of(peer: PeerView) -> str:
     if peer.ahead:
         parts.append(f"{count(peer.ahead, 'group')} to receive")
     if not parts and peer.groups_behind:
-        parts.append(f"{count(peer.groups_behind, 'group')} not applied there: is a table missing?")
+        parts.append(f"{count(peer.groups_behind, 'group')} not applied there")
     if not parts and peer.groups_ahead:
-        parts.append(f"{count(peer.groups_ahead, 'group')} not applied here: is a table missing?")
+        parts.append(f"{count(peer.groups_ahead, 'group')} not applied here")
     return ", ".join(parts)
 
 

@@ -1,4 +1,4 @@
-"""The detail page of a row: each column's value, state and last write."""
+"""The detail page of a row: each column's value, state and last write, and the row's history."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from meshnode.control.web.display.values import (
 from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
+from meshnode.control.web.pages import history
 from meshnode.errors import NotFoundError
 
 PREVIEW: Final = 120  # characters of a collapsed value
@@ -134,7 +135,7 @@ PAGE: Final = Page(
     "Row",
     "",
     path="/tables/row",
-    fragments=(Fragment("row", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _row),),
+    fragments=(Fragment("row", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _row), history.FRAGMENT),
     context=_title,
     under="tables",
 )

@@ -1,12 +1,13 @@
-"""The rows of one table, paginated by key so that a page stays in place as rows change."""
+"""The rows of one table, optionally filtered, sorted or as they were at an earlier time."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from typing import Final
 
 from meshnode.api.views.common import RowView, TableView
+from meshnode.control.web.display.pagination import number_of
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import (
     DisplayValue,
@@ -20,10 +21,14 @@ from meshnode.control.web.display.values import (
 from meshnode.control.web.hidden_rows import hidden_rows
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
-from meshnode.errors import NotFoundError
+from meshnode.control.web.row_selection import PARAMETERS, TESTS, Selection, selection_of
+from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.table_files.formats import EXPORT_FORMATS
 
 ROWS: Final = 50  # per page
 COLUMNS: Final = 10  # non-key columns shown; the row's page shows all
+PAGES: Final = 1_000_000  # highest page number of a selection
+PATH: Final = "/tables/rows"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +39,28 @@ class Line:
     href: str  # empty if the key is too long for a URL
     cells: list[DisplayValue]
     hidden: str  # why the adopted file does not show the row
+    uncertain: bool  # a past row whose history is incomplete
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """One page of rows, with the URLs of its neighbours."""
+
+    rows: Sequence[RowView] = ()
+    first: str = ""
+    previous: str = ""
+    next: str = ""
+    uncertain: Collection[int] = ()  # indexes into `rows`
+    warnings: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Heading:
+    """A column heading that sorts the rows."""
+
+    label: str
+    href: str
+    order: str  # the current order as an `aria-sort` value, or empty
 
 
 async def table_named(web: Web, query: Query) -> TableView:
@@ -49,24 +76,63 @@ async def table_named(web: Web, query: Query) -> TableView:
 
 async def _rows(web: Web, query: Query) -> Context:
     table = await table_named(web, query)
-    found, back, on = await _page(web, table, query)
+    selection, problem = None, ""
+    try:
+        selection = selection_of(table, query, web.now_ms())
+        listing = await (_by_key(web, table, query) if selection is None else _selected(web, table, selection, query))
+    except UsageError as error:  # shown beside the form, so that the user can correct it
+        listing, problem = Listing(), str(error)
     shown_columns = table.columns[:COLUMNS]
     names = [column.name for column in (*table.key, *shown_columns)]
     hidden = await hidden_rows(web, table.table)
     return {
         "table": table,
-        "columns": [shown(name, 40) for name in names],
+        "headings": [_heading(name, query) for name in names],
         "columns_more": len(table.columns) - len(shown_columns),
         "keys": len(table.key),
-        "lines": [_line(table.table, names, row, hidden) for row in found],
-        "previous": address("/tables/rows", table=table.table, before=key_token(found[0].key)) if back else "",
-        "next": address("/tables/rows", table=table.table, after=key_token(found[-1].key)) if on else "",
-        "first": address("/tables/rows", table=table.table) if _inside(query) else "",
+        "lines": [
+            _line(table.table, names, row, hidden, uncertain=at in listing.uncertain)
+            for at, row in enumerate(listing.rows)
+        ],
+        "listing": listing,
+        "selection": selection,
+        "problem": problem,
     }
 
 
-async def _page(web: Web, table: TableView, query: Query) -> tuple[Sequence[RowView], bool, bool]:
-    """Return the rows, and whether there are previous and next pages."""
+def _link(query: Query, **changes: str) -> str:
+    """Return the URL of the first page of this selection, with some parameters changed."""
+    return address(PATH, **{name: query.get(name, "") for name in ("table", *PARAMETERS)} | changes)
+
+
+def _heading(name: str, query: Query) -> Heading:
+    order = "" if query.get("sort") != name else "descending" if query.get("descending") else "ascending"
+    return Heading(shown(name, 40), _link(query, sort=name, descending="1" if order == "ascending" else ""), order)
+
+
+async def _selected(web: Web, table: TableView, selection: Selection, query: Query) -> Listing:
+    number = number_of(query, PAGES)
+    rows: list[RowView] = []
+    uncertain: set[int] = set()
+    warnings: list[str] = []
+    async for part in web.operations.find_rows(
+        table.table, **asdict(selection), limit=ROWS + 1, offset=(number - 1) * ROWS
+    ):
+        uncertain.update(len(rows) + at for at in part.uncertain)
+        rows += part.rows
+        warnings = part.warnings
+    return Listing(
+        rows[:ROWS],
+        first=_link(query) if number > 1 else "",
+        previous=_link(query, page=str(number - 1)) if number > 1 else "",
+        next=_link(query, page=str(number + 1)) if len(rows) > ROWS else "",
+        uncertain=uncertain,
+        warnings=warnings,
+    )
+
+
+async def _by_key(web: Web, table: TableView, query: Query) -> Listing:
+    """Paginate by key, so that a page stays in place as rows change."""
     read, name = web.operations.rows, table.table
     found: Sequence[RowView]
     if "k0" in query:
@@ -77,20 +143,26 @@ async def _page(web: Web, table: TableView, query: Query) -> tuple[Sequence[RowV
         found = await read(name, limit=ROWS, before=key_of(query["before"]))
     else:
         found = await read(name, limit=ROWS, after=key_of(query["after"]) if "after" in query else None)
-    if not found:
-        return found, False, False
-    back = _inside(query) and bool(await read(name, limit=1, before=found[0].key))
-    return found, back, bool(await read(name, limit=1, after=found[-1].key))
+    inside = not query.keys().isdisjoint(("k0", "before", "after"))
+    back = inside and found and await read(name, limit=1, before=found[0].key)
+    on = found and await read(name, limit=1, after=found[-1].key)
+    return Listing(
+        found,
+        first=_link(query) if inside else "",
+        previous=_link(query, before=key_token(found[0].key)) if back else "",
+        next=_link(query, after=key_token(found[-1].key)) if on else "",
+    )
 
 
-def _inside(query: Query) -> bool:
-    return not query.keys().isdisjoint(("k0", "before", "after"))
-
-
-def _line(table: str, names: Sequence[str], row: RowView, hidden: Mapping[str, str]) -> Line:
+def _line(table: str, names: Sequence[str], row: RowView, hidden: Mapping[str, str], *, uncertain: bool) -> Line:
     token = key_token(row.key)
     href = address("/tables/row", table=table, key=token)
-    return Line(element_id(token), href, cells_of(names, row.flat(), row.cleared), hidden.get(token, ""))
+    return Line(element_id(token), href, cells_of(names, row.flat(), row.cleared), hidden.get(token, ""), uncertain)
+
+
+def _is_current(query: Query) -> bool:
+    """Past rows are costly to compute, so they are not refreshed after every change."""
+    return not query.get("at")
 
 
 def page(classes: Sequence[tuple[str, str]]) -> Page:
@@ -99,8 +171,15 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
     async def fixed(web: Web, query: Query) -> Context:
         table = await table_named(web, query)
         typed = [(f"k{at}", shown(column.name, 40), query.get(f"k{at}", "")) for at, column in enumerate(table.key)]
-        return {"title": shown(table.table), "typed": typed, "classes": classes,
-                "retired": (await web.reads.status()).retired}  # fmt: skip
+        return {
+            "title": shown(table.table),
+            "typed": typed,
+            "classes": classes,
+            "retired": (await web.reads.status()).retired,
+            "chosen": {name: query.get(name, "") for name in PARAMETERS},
+            "tests": list(TESTS),
+            "formats": EXPORT_FORMATS,
+        }
 
     async def about(web: Web, query: Query) -> Context:
         return {"table": await table_named(web, query)}
@@ -109,10 +188,10 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
         "rows",
         "Rows",
         "",
-        path="/tables/rows",
+        path=PATH,
         fragments=(
             Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), about),
-            Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows),
+            Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows, _is_current),
         ),
         context=fixed,
         under="tables",

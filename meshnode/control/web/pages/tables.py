@@ -1,4 +1,4 @@
-"""The Tables page and its actions: digest, sync request and class change."""
+"""The Tables page and its actions: digest, sync request, class change, export and revert."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.control.web.display.texts import asked, count, shown
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
-from meshnode.control.web.pages import row, rows
+from meshnode.control.web.pages import export, revert, row, rows
 from meshnode.model.policy import TableClass
 
 LINES: Final = 500  # most tables shown; `meshnode table list` lists all
@@ -64,7 +64,7 @@ PAGE: Final = Page(
     "Tables",
     "t",
     fragments=(Fragment("tables", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _tables),),
-    actions={"digest": _digest, "request-sync": _request_sync, "classify": _classify},
-    resources={"/tables/value": row.full_value},
+    actions={"digest": _digest, "request-sync": _request_sync, "classify": _classify, "confirm-revert": revert.confirm},
+    resources={"/tables/value": row.full_value, "/tables/export": export.download_table},
 )
-PARTS: Final = (rows.page([(each.value, CLASS_DESCRIPTIONS[each.value]) for each in TableClass]), row.PAGE)
+PARTS: Final = (rows.page([(each.value, CLASS_DESCRIPTIONS[each.value]) for each in TableClass]), row.PAGE, revert.PAGE)

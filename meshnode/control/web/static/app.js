@@ -134,6 +134,12 @@
   }
   document.addEventListener("htmx:afterRequest", pass);
 
+  // Remove what a successful action has made obsolete, such as its preview. htmx counts error pages as successful here.
+  document.addEventListener("htmx:afterRequest", (event) => {
+    const done = document.getElementById(event.detail.elt.dataset.done || "");
+    if (done && event.detail.xhr.status === 200) done.remove();
+  });
+
   // The theme follows the system unless overridden. A cookie lets the server render the next page with it.
   const THEMES = ["auto", "light", "dark"];
   function theme(next) {

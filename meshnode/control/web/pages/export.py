@@ -1,0 +1,42 @@
+"""The download of a whole table, streamed so that its size does not matter."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from urllib.parse import quote
+
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
+
+from meshnode.api.views.table_files import ExportChunk
+from meshnode.control.web.page_context import Web
+from meshnode.features.table_files.formats import MEDIA_TYPES
+
+
+class Download(StreamingResponse):
+    """Closes the export when the response ends, so that a cancelled download releases its database snapshot."""
+
+    def __init__(self, first: ExportChunk, rest: AsyncIterator[ExportChunk], name: str, media_type: str) -> None:
+        async def body() -> AsyncIterator[str]:
+            yield first.text
+            async for chunk in rest:
+                yield chunk.text
+
+        disposition = f"attachment; filename*=UTF-8''{quote(name, safe='')}"
+        super().__init__(body(), media_type=media_type, headers={"Content-Disposition": disposition})
+        self._rest = rest
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send the file."""
+        async with aclosing(self._rest):  # type: ignore[type-var]
+            await super().__call__(scope, receive, send)
+
+
+async def download_table(web: Web, request: Request) -> Response:
+    """Serve a table in the requested format."""
+    table, kind = request.query_params.get("table", ""), request.query_params.get("format", "csv")
+    chunks = web.operations.export_text(table, format=kind)
+    first = await anext(chunks)  # an unknown table or format gives an error page, not a broken file
+    return Download(first, chunks, f"{table}.{kind}", MEDIA_TYPES[kind])
