@@ -67,7 +67,7 @@ async def two_nodes(folder: Path) -> AsyncIterator[tuple[Node, Node, Asker]]:
     async with (
         Node(homes[0], config=loopback(ports[1], port=ports[0], name="a")) as a,
         Node(homes[1], config=loopback(ports[0], port=ports[1], name="b")) as b,
-        ControlServer(a, home := Home(homes[0], Config())),
+        ControlServer(a, home := Home(homes[0], Config()), stop=asyncio.Event()),
     ):
         await linked(a, b)
         yield a, b, Asker(Api(home.socket_path))
@@ -87,12 +87,14 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
             "config",
             "frontier",
             "join-status",
+            "stop",
         ):
             await ask(name)
         await ask("doctor", checks=["disk", "clock"])
         await ask("discover", seconds=0)
         await ask("sync-state", peer="b")
         await _rows(ask)
+        await _history(ask)
         await _conflicts(b, ask)
         await _log(b, ask, tmp_path)
         await _settings(ask)
@@ -134,6 +136,18 @@ async def _rows(ask: Asker) -> None:
     await ask("alter-table", table=table, add_columns={"unit": "TEXT"}, rename_columns={"n": "amount"})
     assert (await ask("show-table", table=table))["definition"]["columns"][0]["former_names"] == ["n"]
     assert (await ask("remove-table", table=table))["table"] == table
+
+
+async def _history(ask: Asker) -> None:
+    key = {"id": "h"}
+    at_ms = (await ask("put", table=TABLE, key=key, columns={"title": {"$bytes": "01"}}))["hlc"][0]
+    (entry,) = (await ask("history", table=TABLE, key=key))["entries"]
+    assert entry["changes"] == [{"column": "title", "old": None, "new": {"$bytes": "01"}}]
+    (page,) = await ask("find-rows", table=TABLE, where="id = ?", params=["h"], order_by=["-id"], at_ms=at_ms)
+    assert [row["key"] for row in page["rows"]] == [key]
+    assert (await ask("run-query", sql="SELECT ? AS n", params=[1]))["rows"] == [{"n": 1}]
+    preview = await ask("preview-revert", table=TABLE, key=key, to_ms=at_ms - 1, by="a")
+    assert await ask("revert", table=TABLE, key=key, to_ms=at_ms - 1, previewed=preview["position"]) == preview
 
 
 async def _conflicts(b: Node, ask: Asker) -> None:

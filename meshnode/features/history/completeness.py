@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 from meshnode.model.event import Event
@@ -34,13 +35,18 @@ class Completeness:
 
     def __init__(self, tx: Tx, table_no: int, membership: Membership, definitions: Iterable[TableDefinition]) -> None:
         self._log_gaps = history_gaps.of_table(tx, table_no)
-        begin_ms = min([each.issued.physical for each in definitions] + _first_event_ms(tx, table_no), default=0)
+        self._tx, self._table_no, self._definitions = tx, table_no, definitions
         later = sorted(membership.members(), key=lambda each: each.admitted_at)[1:]  # the first created the mesh
         self._joined = {member.site: member.admitted_at for member in later}
         if joined := self._joined.get(meta.read_bytes(tx, meta.SITE)):
             self._log_gaps.append(Gap(_JOINED, joined.physical, joined.physical))
-        # The rows that a table had before it was synced look like inserts.
-        self._gaps = [*self._log_gaps, Gap(_NOT_SYNCED, begin_ms - 1, begin_ms)]
+
+    @cached_property
+    def _gaps(self) -> list[Gap]:
+        """The log's gaps, and the time before the table was synced, whose rows look like later inserts."""
+        starts = [each.issued.physical for each in self._definitions] + _first_event_ms(self._tx, self._table_no)
+        begin_ms = min(starts, default=0)
+        return [*self._log_gaps, Gap(_NOT_SYNCED, begin_ms - 1, begin_ms)]
 
     def is_last_write(self, written_ms: int, at_ms: int) -> bool:
         """Return whether no missing event can lie between a logged write and the time `at_ms`."""

@@ -13,6 +13,7 @@ from meshnode.errors import NotFoundError
 from meshnode.features.history.table_history import Cutoff, TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.features.tables.row_pages import RowPages, blaming, parse_order
+from meshnode.features.tables.time_limit import time_limit
 from meshnode.features.tables.where import Condition
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.formatting import did_you_mean, pluralize, quoted
@@ -55,7 +56,7 @@ def current_pages(file: DatabaseFile, search: Search) -> Generator[RowPage]:
         while not pages.done:
             with reader.snapshot() as tx:
                 search.order(queries.Table(tx, *parse_table(search.table)).destination)
-                with tx.time_limit(search.timeout_s):
+                with time_limit(tx, search.timeout_s):
                     page = pages.read(tx)
             yield from ((row, True) for row in page)
 
@@ -77,9 +78,9 @@ def past_pages(
                 _create(copy, history.table)
                 _select(copy, history.table, search, order)  # reject an invalid condition before the copy is filled
             doubts = _fill(copy, history, Cutoff(at_ms))
-        warnings = history.completeness.warnings(at_ms) if doubts else []
+            warnings = history.completeness.warnings(at_ms) if doubts else []
         warnings += [f"{pluralize(doubts, 'row')} of the table may be wrong or missing"] if doubts else []
-        with blaming(search.condition), copy.time_limit(search.timeout_s):
+        with blaming(search.condition), time_limit(copy, search.timeout_s):
             copy.execute("CREATE TEMP TABLE meshnode_order (no INTEGER)")
             copy.executemany("INSERT INTO meshnode_order VALUES (?)", _select(copy, history.table, search, order))
         joined = f"meshnode_order CROSS JOIN {quote(history.table.text)} AS t ON meshnode_no = meshnode_order.no"

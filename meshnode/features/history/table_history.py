@@ -118,12 +118,11 @@ class TableHistory:
             changed = self.table.columns.keys() - unchanged.keys()
         else:
             changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
-        logged = {event.rank for _, event in events}
+        undone = [event for _, event in events if cutoff.excludes(event.rank)]
+        logged = {event.rank for event in undone}
         certain = (
             all(rank in logged for rank in _ranks(state) if cutoff.excludes(rank))
-            and not any(
-                self.completeness.is_from_elsewhere(event) for _, event in events if cutoff.excludes(event.rank)
-            )
+            and not any(map(self.completeness.is_from_elsewhere, undone))
             and (bool(unchanged) or is_last(past.state.upsert))
             and (not past.state.exists or all(is_last(past.state.columns.get(name)) for name in changed))
             and all(name in past.values for name in unchanged if name in self.table.columns)

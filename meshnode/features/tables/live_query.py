@@ -18,6 +18,7 @@ from meshnode.errors import BehindError, ClosedError, NotFoundError, UsageError
 from meshnode.features.tables import typed_sql
 from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.row_types import MismatchHandler, RowType
+from meshnode.features.tables.time_limit import time_limit
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import MIB
 from meshnode.runtime.storage import Storage
@@ -186,7 +187,7 @@ class LiveQuery:
                 self._version = version
                 return None
             shadowed = self._shadow_tables(tx)
-            with tx.time_limit(self._limits.seconds) if self._limits else nullcontext():
+            with time_limit(tx, self._limits.seconds) if self._limits else nullcontext():
                 self.columns, rows = self._run(tx)
             if shadowed and not typed_sql.mentions(self._sql, typed_sql.STATES_TABLE):
                 self._reads.discard(typed_sql.STATES_TABLE)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -11,7 +10,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Protocol
 
-from meshnode.errors import BusyError, StoreError, UsageError
+from meshnode.errors import BusyError, StoreError
 from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
@@ -27,7 +26,7 @@ CHECKPOINT_PAGES = 4000  # at SQLite's default of 1000, every full batch would t
 WAL_KEPT_BYTES = 16 * 1024 * 1024  # a WAL that grew during a long read is truncated to this after a checkpoint
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
-_PROGRESS_STEPS = 1000  # SQLite VM steps between deadline checks
+_PROGRESS_STEPS = 1000  # SQLite VM steps between calls of a progress handler
 
 
 def no_fault(_point: str) -> None:
@@ -96,22 +95,11 @@ class Tx:
                 self._connection.create_collation(name, compare)
 
     @contextmanager
-    def time_limit(self, seconds: float) -> Iterator[None]:
-        """Abort the enclosed statements with UsageError once they have run for this long."""
-        end, late = time.monotonic() + seconds, False
-
-        def is_late() -> bool:
-            nonlocal late
-            late = time.monotonic() > end
-            return late
-
-        self._connection.set_progress_handler(is_late, _PROGRESS_STEPS)
+    def interrupting(self, should_stop: Callable[[], bool]) -> Iterator[None]:
+        """Abort the enclosed statements once `should_stop` returns true."""
+        self._connection.set_progress_handler(should_stop, _PROGRESS_STEPS)
         try:
             yield
-        except Exception as error:
-            if late:
-                raise UsageError(f"the query was stopped at its time limit of {seconds:g} s") from error
-            raise
         finally:
             self._connection.set_progress_handler(None, 0)
 

@@ -28,7 +28,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _stop(options: argparse.Namespace) -> bool:
-    connect.check_reachable(options)
     async with connect.open_for_config(options, "stop") as (home, node):
         if not isinstance(node, ControlClient):
             return False

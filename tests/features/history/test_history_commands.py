@@ -1,0 +1,131 @@
+"""The commands `history`, `revert`, `rows`, `query` and `stop`, and the times that they accept."""
+
+import asyncio
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support.attached import attached, serving_node
+from support.nodes import loopback
+from support.verbs import call, done
+
+from meshnode import Node, UsageError
+from meshnode.api.times import parse_time
+from meshnode.control.client import ControlClient
+from meshnode.control.server import serve_node
+from meshnode.home.directory import Home
+
+
+@pytest.fixture
+def home(tmp_path, clock):
+    home = tmp_path / "home"
+    done(home, "init", "--name", "desk")
+    done(home, "table", "add", "t", "--key", "id:TEXT", "--column", "v:TEXT")
+    for key, value in (("zoo", "a\x1b[2J"), ("apple", "b")):
+        done(home, "put", "t", f"id={key}", f"v={value}")
+    return home
+
+
+def parsed(home, *arguments):
+    return json.loads(done(home, *arguments, "--output", "json").out)
+
+
+def first_column(result):
+    return [line.split()[0] for line in result.out.splitlines()[1:]]
+
+
+def test_a_delete_is_shown_previewed_confirmed_and_reverted(home, clock):
+    then, before = str(clock.mark()), parsed(home, "rows", "t")
+    done(home, "rm", "t", "id=zoo")
+    assert first_column(done(home, "rows", "t", "--at", then)) == ["apple", "zoo"]
+    shown = done(home, "history", "t", "id=zoo").out.splitlines()
+    assert shown[1].split()[1:] == ["desk", "delete", "v", r"a\x1b[2J"]
+    refused = call(home, "revert", "t", "--to", then)
+    assert (refused.code, "1 to restore" in refused.err, "\x1b" in refused.err) == (2, True, False)
+    assert parsed(home, "revert", "t", "--to", then, "--dry-run")["restored"] == 1
+    assert parsed(home, "query", "SELECT count(*) AS n FROM t") == [{"n": 1}]
+    assert "1 restored" in done(home, "revert", "t", "id=zoo", "--to", then, "--yes").out
+    assert parsed(home, "rows", "t") == before
+
+
+def test_a_table_is_listed_in_key_order_unless_another_is_given(home):
+    assert first_column(done(home, "rows", "t")) == ["apple", "zoo"]
+    assert first_column(done(home, "rows", "t", "--order", "id desc")) == ["zoo", "apple"]
+    assert parsed(home, "rows", "t", "--where", "v = 'b'") == [{"id": "apple", "v": "b"}]
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock, compacted):
+    then = str(clock.mark())
+    done(home, "put", "t", "id=apple", "v=c")
+    if compacted:
+        done(home, "compact")
+    with closing(sqlite3.connect(Home(home).database_path)) as db:
+        db.executescript(
+            "DROP TABLE meshnode_log_rows; DROP TABLE meshnode_history_gaps;"
+            "UPDATE meshnode_meta SET value = 8 WHERE name = 'format'"
+        )
+    assert len(parsed(home, "history", "t", "id=apple")) == (1 if compacted else 2)
+    assert "only a SELECT" in call(home, "query", f"ATTACH '{home}/other.db' AS other").err
+    result = call(home, "revert", "t", "--to", then, "--yes")
+    assert (result.code, "the log was compacted" in result.err) == (int(compacted), compacted)
+    assert parsed(home, "get", "t", "id=apple")["v"] == ("c" if compacted else "b")
+
+
+def test_check_finds_and_repairs_a_damaged_index(home):
+    with closing(sqlite3.connect(Home(home).database_path)) as db:
+        db.executescript("DELETE FROM meshnode_log_rows")
+    assert "index by row" in call(home, "check").out
+    done(home, "check", "--repair")
+    assert len(parsed(home, "history", "t", "id=zoo")) == 1
+
+
+async def test_an_attached_app_queries_and_reverts_its_own_schema(tmp_path):
+    async with serving_node(tmp_path / "n") as node, attached(tmp_path, tmp_path / "n") as app:
+        await app.add_table("items", {"id": "TEXT"}, {"title": "TEXT"})
+        then = (await node.put("notes.items", {"id": "k"}, {"title": "kept"})).hlc[0]
+        while (await node.put("notes.items", {"id": "k"}, {"title": "kept"})).hlc[0] == then:
+            pass  # until the clock has moved on
+        await app.table("items").delete("k")
+        assert (await app.history("items", {"id": "k"})).entries[0].action == "delete"
+        assert [len(page.rows) async for page in app.find_rows("items", at_ms=then)] == [1]
+        await app.revert("items", to_ms=then)
+        assert (await app.run_query("SELECT title FROM items")).rows == [{"title": "kept"}]
+        for sql, error in {
+            "DELETE FROM items": "only a SELECT",
+            "SELECT 1; SELECT 2": "one statement",
+            "PRAGMA query_only = OFF": "only a SELECT",
+            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n": "time limit",
+        }.items():
+            with pytest.raises(UsageError, match=error):
+                await app.run_query(sql, timeout_s=0.01)
+        with pytest.raises(UsageError, match="64 MiB"):
+            await app.run_query("SELECT zeroblob(70000000)")
+        with pytest.raises(UsageError, match="inside an application"):
+            await (await ControlClient.connect(node.home)).stop()
+
+
+async def test_stop_waits_for_the_node_and_succeeds_if_none_runs(tmp_path):
+    stop, config = asyncio.Event(), loopback()
+    async with Node(tmp_path, config=config) as node, serve_node(node, node.home, config, stop):
+        command = asyncio.ensure_future(asyncio.to_thread(parsed, tmp_path, "stop"))
+        await asyncio.wait_for(stop.wait(), 60)
+        assert not command.done()
+    assert await command == {"stopped": True}
+    assert await asyncio.to_thread(parsed, tmp_path, "stop") == {"stopped": False}
+
+
+def test_times_may_be_relative_or_absolute():
+    now = 10**12
+    for text, ago_ms in {
+        "10 minutes ago": 600_000,
+        "An hour ago": 3_600_000,
+        "1.5d ago": 129_600_000,
+        "now": 0,
+    }.items():
+        assert parse_time(text, now) == now - ago_ms
+    assert parse_time("2001-09-09T01:46:40.001Z") == parse_time(str(now + 1)) == now + 1
+    for text in ("", "10 minutes", "2 months ago", "-1 days ago", "9999 weeks ago", "9" * 5000):
+        with pytest.raises(UsageError):
+            parse_time(text, now)
