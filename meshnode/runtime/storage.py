@@ -24,6 +24,7 @@ from meshnode.runtime.read_ahead import ReadAhead
 from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import check_readable
+from meshnode.store.sqlite.reader import Reader
 from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
@@ -72,7 +73,7 @@ class Storage:
         self._following = False  # a schema or membership change is being applied to rows
         self._notices = NoticeLog(time.monotonic)
         self._engine = engine
-        self._reader = file.reader(immutable=engine is None and file.stands_alone)
+        self._reader = self.open_reader()
         self._readers: Executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-reader")
         self._verifiers = _verifiers() if engine is not None else None
         self._writer: Writer | None = Writer(writer_executor(), self._run_group) if engine is not None else None
@@ -114,6 +115,10 @@ class Storage:
             raise UsageError("the node was opened for reading only")
         return self._engine
 
+    def open_reader(self) -> Reader:
+        """Open a read-only connection. That of a stopped node creates no files, so it works on read-only media."""
+        return self.file.reader(immutable=self._engine is None and self.file.stands_alone)
+
     async def read(self, query: Callable[[Tx], T]) -> T:
         """Run one query over one snapshot."""
 
@@ -140,7 +145,7 @@ class Storage:
             raise ClosedError(CLOSED_MESSAGE)
 
         def run() -> T:
-            with closing(self.file.reader()) as reader, reader.snapshot() as tx:
+            with closing(self.open_reader()) as reader, reader.snapshot() as tx:
                 return query(tx)
 
         return await asyncio.to_thread(run)

@@ -63,14 +63,15 @@ class HistoryQueries:
         async def stream() -> AsyncIterator[RowPage]:
             runtime = self._runtime
             runtime.check_open()
+            if params and not where:
+                raise UsageError("`params` needs a condition in `where`")
             condition = condition_of(Where(where, *_parameters(params)), RowType.of(table, dict))
             search = Search(table, condition, order_by, limit, offset, _time_limit(timeout_s))
             await runtime.files.flush()
-            file = runtime.storage.file
             if at_ms is None:
-                pages = current_pages(file, search)
+                pages = current_pages(runtime.storage, search)
             else:
-                pages = past_pages(file, search, _time("at_ms", at_ms), runtime.membership)
+                pages = past_pages(runtime.storage, search, _time("at_ms", at_ms), runtime.membership)
             thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-rows")
             try:
                 while page := await asyncio.wrap_future(thread.submit(next, pages, None)):

@@ -15,10 +15,10 @@ from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.features.tables.row_pages import RowPages, blaming, parse_order
 from meshnode.features.tables.time_limit import time_limit
 from meshnode.features.tables.where import Condition
-from meshnode.home.database_file import DatabaseFile
 from meshnode.model.formatting import did_you_mean, pluralize, quoted
 from meshnode.model.membership import Membership
 from meshnode.runtime.row_queries import row_view
+from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import queries
@@ -48,7 +48,7 @@ class Search(NamedTuple):
         return order
 
 
-def current_pages(file: DatabaseFile, search: Search) -> Generator[RowPage]:
+def current_pages(storage: Storage, search: Search) -> Generator[RowPage]:
     """Yield the matching rows. No snapshot stays open between pages."""
 
     def rows() -> Iterator[tuple[RowView, bool]]:
@@ -60,18 +60,18 @@ def current_pages(file: DatabaseFile, search: Search) -> Generator[RowPage]:
                     page = pages.read(tx)
             yield from ((row, True) for row in page)
 
-    with closing(file.reader()) as reader:
+    with closing(storage.open_reader()) as reader:
         yield from _paged(rows(), [])
 
 
 def past_pages(
-    file: DatabaseFile, search: Search, at_ms: int, membership: Callable[[Tx], Membership]
+    storage: Storage, search: Search, at_ms: int, membership: Callable[[Tx], Membership]
 ) -> Generator[RowPage]:
     """Yield the matching rows of a past time, from a temporary copy that has the table's column affinities."""
     search.pages()
-    with closing(connect(file.sqlite, "", file.key, isolation_level=None)) as connection:
+    with closing(connect(storage.file.sqlite, "", storage.file.key, isolation_level=None)) as connection:
         copy = Tx(connection, no_fault)
-        with closing(file.reader()) as reader, reader.snapshot() as tx:
+        with closing(storage.open_reader()) as reader, reader.snapshot() as tx:
             history = TableHistory(tx, search.table, membership(tx))
             order = search.order(history.table)
             with blaming(search.condition):

@@ -223,6 +223,8 @@ class LiveQuery:
 
     def _run(self, tx: Tx) -> tuple[list[str], list[tuple[Any, ...]]]:
         self._reads.clear()
+        if self._limits:
+            self._reader.limit_values(self._limits.bytes)
         try:
             cursor = self._reader.select(tx, self._sql, self._params, self._reads)
             if cursor.description is None:

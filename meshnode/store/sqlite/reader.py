@@ -18,6 +18,7 @@ STATEMENT_CACHE = 64
 _OK, _DENY = 0, 1
 _READ = 20
 _READING = frozenset({_READ, 21, 31, 33})  # READ, SELECT, FUNCTION, RECURSIVE
+_LIMIT_LENGTH = 0  # SQLITE_LIMIT_LENGTH
 _PROGRESS_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
 
 
@@ -103,6 +104,11 @@ class Reader:
 
         with tx.authorizer(allow):
             return tx.execute(sql, parameters)
+
+    def limit_values(self, size: int) -> None:
+        """Make a statement fail before it builds a text or blob of more than `size` bytes, if the module can."""
+        if hasattr(self._connection, "setlimit"):
+            self._connection.setlimit(_LIMIT_LENGTH, size)
 
     def shadow(self, tx: Tx, table: str, select: str) -> None:
         """Make the quoted name `table` stand for a SELECT until the snapshot ends."""

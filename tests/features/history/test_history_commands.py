@@ -101,7 +101,9 @@ async def test_an_attached_app_queries_and_reverts_its_own_schema(tmp_path):
             with pytest.raises(UsageError, match=error):
                 await app.run_query(sql, timeout_s=0.01)
         with pytest.raises(UsageError, match="64 MiB"):
-            await app.run_query("SELECT zeroblob(70000000)")
+            await app.run_query("SELECT zeroblob(34000000) FROM (VALUES (1), (2))")
+        with pytest.raises(UsageError, match="too big"):
+            await app.run_query("SELECT zeroblob(900000000)")
         with pytest.raises(UsageError, match="inside an application"):
             await (await ControlClient.connect(node.home)).stop()
 
