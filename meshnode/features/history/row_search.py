@@ -13,11 +13,12 @@ from meshnode.errors import NotFoundError
 from meshnode.features.history.table_history import Cutoff, TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.features.tables.row_pages import RowPages, blaming, parse_order
+from meshnode.features.tables.time_limit import time_limit
 from meshnode.features.tables.where import Condition
-from meshnode.home.database_file import DatabaseFile
 from meshnode.model.formatting import did_you_mean, pluralize, quoted
 from meshnode.model.membership import Membership
 from meshnode.runtime.row_queries import row_view
+from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import queries
@@ -47,7 +48,7 @@ class Search(NamedTuple):
         return order
 
 
-def current_pages(file: DatabaseFile, search: Search) -> Generator[RowPage]:
+def current_pages(storage: Storage, search: Search) -> Generator[RowPage]:
     """Yield the matching rows. No snapshot stays open between pages."""
 
     def rows() -> Iterator[tuple[RowView, bool]]:
@@ -55,31 +56,31 @@ def current_pages(file: DatabaseFile, search: Search) -> Generator[RowPage]:
         while not pages.done:
             with reader.snapshot() as tx:
                 search.order(queries.Table(tx, *parse_table(search.table)).destination)
-                with tx.time_limit(search.timeout_s):
+                with time_limit(tx, search.timeout_s):
                     page = pages.read(tx)
             yield from ((row, True) for row in page)
 
-    with closing(file.reader()) as reader:
+    with closing(storage.open_reader()) as reader:
         yield from _paged(rows(), [])
 
 
 def past_pages(
-    file: DatabaseFile, search: Search, at_ms: int, membership: Callable[[Tx], Membership]
+    storage: Storage, search: Search, at_ms: int, membership: Callable[[Tx], Membership]
 ) -> Generator[RowPage]:
     """Yield the matching rows of a past time, from a temporary copy that has the table's column affinities."""
     search.pages()
-    with closing(connect(file.sqlite, "", file.key, isolation_level=None)) as connection:
+    with closing(connect(storage.file.sqlite, "", storage.file.key, isolation_level=None)) as connection:
         copy = Tx(connection, no_fault)
-        with closing(file.reader()) as reader, reader.snapshot() as tx:
+        with closing(storage.open_reader()) as reader, reader.snapshot() as tx:
             history = TableHistory(tx, search.table, membership(tx))
             order = search.order(history.table)
             with blaming(search.condition):
                 _create(copy, history.table)
                 _select(copy, history.table, search, order)  # reject an invalid condition before the copy is filled
             doubts = _fill(copy, history, Cutoff(at_ms))
-        warnings = history.completeness.warnings(at_ms) if doubts else []
+            warnings = history.completeness.warnings(at_ms) if doubts else []
         warnings += [f"{pluralize(doubts, 'row')} of the table may be wrong or missing"] if doubts else []
-        with blaming(search.condition), copy.time_limit(search.timeout_s):
+        with blaming(search.condition), time_limit(copy, search.timeout_s):
             copy.execute("CREATE TEMP TABLE meshnode_order (no INTEGER)")
             copy.executemany("INSERT INTO meshnode_order VALUES (?)", _select(copy, history.table, search, order))
         joined = f"meshnode_order CROSS JOIN {quote(history.table.text)} AS t ON meshnode_no = meshnode_order.no"
