@@ -85,7 +85,7 @@ if TYPE_CHECKING:
     )
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
-    from meshnode.api.views.table_files import ExportChunk, TableExport
+    from meshnode.api.views.table_files import ExportChunk, ImportOptions, ImportProblem, TableExport, TableImport
     from meshnode.control.attached.app import Attached, attach
     from meshnode.errors import (
         BackupError,
@@ -95,6 +95,7 @@ if TYPE_CHECKING:
         ClosedError,
         ConfigError,
         DamagedError,
+        FileFormatError,
         IdentityError,
         InviteError,
         LockedError,
@@ -179,6 +180,7 @@ __all__ = [
     "EventView",
     "ExportChunk",
     "ExportView",
+    "FileFormatError",
     "FindingView",
     "ForgetReport",
     "FoundMemberView",
@@ -188,6 +190,8 @@ __all__ = [
     "Home",
     "IdentityError",
     "IdentityView",
+    "ImportOptions",
+    "ImportProblem",
     "ImportReport",
     "IntakeView",
     "InterfaceView",
@@ -245,6 +249,7 @@ __all__ = [
     "TableDetails",
     "TableDigest",
     "TableExport",
+    "TableImport",
     "TableView",
     "Transaction",
     "TransportError",
@@ -268,7 +273,7 @@ _MODULES = {
     "errors": (
         "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError IdentityError InviteError "
         "LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError PairingError "
-        "RegistrationError RowError StoreError TransportError UsageError"
+        "FileFormatError RegistrationError RowError StoreError TransportError UsageError"
     ),
     "control.attached.app": "Attached attach",
     "node.blocking_attached": "BlockingAttached",
@@ -279,7 +284,7 @@ _MODULES = {
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",
     "api.views.bundles": "ExportView IntakeView",
-    "api.views.table_files": "ExportChunk TableExport",
+    "api.views.table_files": "ExportChunk ImportOptions ImportProblem TableExport TableImport",
     "node.callbacks": "CallQueue Subscription",
     "features.tables.change": "Change",
     "home.app_home": "app_home",

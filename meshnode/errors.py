@@ -51,6 +51,10 @@ class RowError(UsageError):
         self.column = column  # empty if the error concerns the whole row
 
 
+class FileFormatError(UsageError):
+    """A file to import is unreadable or ambiguous. The message gives the line, the cause and any flag that decides."""
+
+
 class BehindError(MeshError):
     """A wait timed out. The message names the members or the condition that it was waiting for."""
 

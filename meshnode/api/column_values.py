@@ -13,7 +13,7 @@ from meshnode.api.views.common import ColumnView, TableView, Values
 from meshnode.errors import UsageError
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
-_REAL = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?", re.ASCII)
+_REAL = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?", re.ASCII)
 _TRUTHS = {"true": True, "false": False}
 
 

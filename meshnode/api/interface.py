@@ -64,12 +64,13 @@ from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
 from meshnode.api.views.schema import RemovedTableView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
-from meshnode.api.views.table_files import ExportChunk, TableExport
+from meshnode.api.views.table_files import ExportChunk, ImportOptions, TableExport, TableImport
 from meshnode.errors import (
     BundleError,
     BusyError,
     ClockExhaustedError,
     ConfigError,
+    FileFormatError,
     IdentityError,
     InviteError,
     LockedError,
@@ -82,6 +83,7 @@ from meshnode.errors import (
 from meshnode.limits import INVITE_TTL_MS, MIB, NEARBY_TTL_MS
 
 ALL_EVENTS = EventQuery()
+DEFAULT_IMPORT = ImportOptions()
 ROWS_PER_PAGE = 1000
 ROWS_PER_IMPORT = 500
 CONFLICTS_PER_PAGE = 1000
@@ -281,6 +283,16 @@ class Operations:
         """Yield the text that `export_table` would write, in chunks, for a download or a pipe. Encode it as UTF-8.
 
         With `bom`, CSV and TSV start with a byte-order mark, which Excel needs to recognize UTF-8.
+        """
+
+    @operation("table_import", raises=(*_WRITING, FileFormatError))
+    def import_table(
+        self, table: str, file: str | Path, options: ImportOptions = DEFAULT_IMPORT
+    ) -> AsyncIterator[TableImport]:
+        """Import a CSV, TSV, JSON, JSONL or xlsx file. Yield progress, then the result; iterate to the end.
+
+        Bad rows are skipped and listed in the result. Raises FileFormatError, and writes nothing, if the file is
+        unreadable or ambiguous.
         """
 
     # --- Retention

@@ -89,8 +89,12 @@ COMMANDS: Final = (
     CommandSpec(
         "import",
         "tables",
-        "import rows from a CSV, TSV or JSONL file",
-        ["import notes rows.csv", "import notes - --format jsonl < rows.jsonl"],
+        "import rows from a CSV, TSV, JSON or xlsx file",
+        [
+            "import notes rows.csv",
+            "import stock stock.xlsx --create --key id",
+            "import notes - --format jsonl < rows.jsonl",
+        ],
         module="import_rows",
     ),
     CommandSpec(

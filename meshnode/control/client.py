@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from meshnode.api.interface import DEFAULT_IMPORT
 from meshnode.api.json_values import from_json_builtins, parse_json
 from meshnode.api.operation import Operation
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
@@ -20,7 +21,7 @@ from meshnode.api.views.common import (
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.pairing import InvitedView, NearbyView
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
-from meshnode.api.views.table_files import TableExport
+from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
 from meshnode.control import requests
 from meshnode.control.address import ControlAddress, control_address
 from meshnode.control.error_mapping import decode_error
@@ -100,6 +101,11 @@ class ControlClient(ControlOperations):
 
     def export_table(self, table: str, file: str | Path, **options: Any) -> AsyncIterator[TableExport]:
         return super().export_table(table, str(Path(file).absolute()), **options)
+
+    def import_table(
+        self, table: str, file: str | Path, options: ImportOptions = DEFAULT_IMPORT
+    ) -> AsyncIterator[TableImport]:
+        return super().import_table(table, str(Path(file).absolute()), options)
 
     async def adopt_file(self, file: str | Path, **options: Any) -> AdoptedView:
         return await super().adopt_file(os.path.abspath(file), **options)  # noqa: ASYNC240

@@ -165,6 +165,7 @@ class BlockingNode(BlockingTables[Node]):
     get = blocking(Node.get)
     import_events = blocking_stream(Node.import_events)
     import_rows = blocking(Node.import_rows)
+    import_table = blocking_stream(Node.import_table)
     invite = blocking(Node.invite)
     invited = blocking(Node.invited)
     invites = blocking(Node.invites)

@@ -54,6 +54,7 @@ class BlockingAttached(BlockingTables[Attached]):
         return self.run(lambda app: app.peers())
 
     export_table = blocking_stream(Attached.export_table)
+    import_table = blocking_stream(Attached.import_table)
 
 
 async def _entered(app: Attached, loop: LoopThread) -> Attached:

@@ -12,7 +12,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 # These would bypass the calling thread's transaction, which the node's own check, by task, cannot see.
-_ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "write_rows"})
+_ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "import_table", "write_rows"})
 
 
 def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Threaded[Any], P], T]:
@@ -34,6 +34,8 @@ def blocking_stream(
 
     @wraps(method)
     def stream(self: Threaded[Any], /, *args: P.args, **kwargs: P.kwargs) -> BlockingIterator[T]:
+        if method.__name__ in _ROW_WRITES:
+            self._check_no_transaction()
         return self.follow(lambda node: method(node, *args, **kwargs))
 
     return stream

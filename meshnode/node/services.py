@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from meshnode.features.status.log_queries import LogService
     from meshnode.features.status.service import StatusService
     from meshnode.features.table_files.export_service import ExportService
+    from meshnode.features.table_files.import_service import ImportService
     from meshnode.features.tables.queries import TableQueries
     from meshnode.features.tables.service import TableService
 
@@ -141,6 +142,12 @@ class Services:
         from meshnode.features.table_files.export_service import ExportService
 
         return ExportService(self._runtime)
+
+    @cached_property
+    def table_import(self) -> ImportService:
+        from meshnode.features.table_files.import_service import ImportService
+
+        return ImportService(self._runtime, self._node, self.transactions)
 
     @cached_property
     def conflict_queries(self) -> ConflictQueries:

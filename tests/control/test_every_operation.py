@@ -162,6 +162,7 @@ async def _log(b: Node, ask: Asker, folder: Path) -> None:
         pass
     assert (await ask("import-events", file=str(folder / "to-a"), lines=100))[-1]["done"]
     assert (await ask("export-table", table=TABLE, file=str(folder / "rows.csv"), lines=100))[-1]["done"]
+    assert (await ask("import-table", table=TABLE, file=str(folder / "rows.csv"), lines=100))[-1]["done"]
     assert (await ask("export-text", table=TABLE, lines=100))[-1]["done"]
     assert await ask("notices")
     await ask("follow-notices", everything=True, lines=1)

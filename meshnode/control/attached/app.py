@@ -16,9 +16,10 @@ from typing import Final, Self
 
 import msgspec
 
+from meshnode.api.interface import DEFAULT_IMPORT
 from meshnode.api.views.apps import RowWrite
 from meshnode.api.views.common import PeerView, Receipt, TableView, table_text
-from meshnode.api.views.table_files import TableExport
+from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
 from meshnode.control.attached.follower import Follower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
@@ -190,6 +191,17 @@ class Attached(TableAccess):
         """Write one of the schema's tables to a file, as `Node.export_table` does."""
         name = table_text(self.schema, self._own(table))
         async for step in (await self._node()).export_table(name, file, format=format, force=force):
+            yield step
+
+    async def import_table(
+        self, table: str, file: str | Path, options: ImportOptions = DEFAULT_IMPORT
+    ) -> AsyncIterator[TableImport]:
+        """Import a file as `Node.import_table` does. With `shown`, the result comes once the rows are in the copy."""
+        self.refuse_in_transaction()
+        client = await self._node()
+        async for step in client.import_table(table_text(self.schema, self._own(table)), file, options):
+            if step.done and self._wait_shown and not options.dry_run:
+                await self.write_rows([])  # waits until the copy has reached the node's position
             yield step
 
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:

@@ -7,13 +7,15 @@ from typing import Final
 
 from meshnode.api.column_values import affinity
 from meshnode.api.views.common import ColumnView
+from meshnode.features.table_files.numbers import BOOLEANS, plain_number
 
 MARK: Final = "'"
 FORMULA: Final = re.compile(r"[\t\r\n]|\s*[=+\-@＝＋－＠]")
 TOTALS_LABEL: Final = re.compile(
-    r"\s*(grand |sub-?)?(totals?|totale|totaal|sum|summe|somme|suma|gesamt|gesamtsumme|итого|合计|合計)\s*:?\s*", re.I
+    r"\s*(grand |sub-?)?(totals?|totale|totaal|sum|summe|somme|suma|gesamt|gesamtsumme|итого|合计|合計)"
+    r"\s*(\(.*\))?:?\s*",
+    re.I,
 )
-_NUMBER_OR_BOOLEAN: Final = re.compile(r"[\s\d.,'’]*|\s*[a-z]+\s*", re.I)
 
 
 def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:
@@ -27,4 +29,6 @@ def needs_mark(text: str, column: ColumnView, *, is_key: bool) -> bool:
     if is_key and (not text.strip() or text == column.name or TOTALS_LABEL.fullmatch(text)):
         return True  # it would pass for a blank row, a repeated header or a totals row
     kind = affinity(column.type)
-    return bool(_NUMBER_OR_BOOLEAN.fullmatch(text)) if kind == "numeric" else kind not in ("text", "any")
+    if kind != "numeric":
+        return kind not in ("text", "any")
+    return text.strip().lower() in ("", *BOOLEANS) or any(plain_number(text, mark) for mark in ".,")

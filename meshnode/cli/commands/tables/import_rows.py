@@ -1,4 +1,7 @@
-"""Import rows from a CSV, TSV or JSONL file. The header or the object keys name the columns.
+"""Import rows from a CSV, TSV, JSON, JSONL or xlsx file. The header or the object keys name the columns.
+
+The whole file is checked first. If it can be read in more than one way, nothing is written, and the message names the
+flag that decides.
 
 Invalid rows are skipped and reported on standard error with their line numbers; the other rows are written, and the
 exit code is 1. An empty cell becomes empty text in a TEXT column and null in other columns.
@@ -7,139 +10,137 @@ exit code is 1. An empty cell becomes empty text in a TEXT column and null in ot
 from __future__ import annotations
 
 import argparse
-import codecs
-import io
 import os
+import shutil
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import cast
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, BinaryIO, Final
 
-from meshnode.api.interface import ROWS_PER_IMPORT, Operations
-from meshnode.api.views.common import RowChange
+from msgspec.structs import replace
+
+from meshnode.api.views.table_files import ImportOptions, TableImport
 from meshnode.cli import connect
-from meshnode.cli.columns import find_table
-from meshnode.cli.output import print_result, printable
+from meshnode.cli.output import print_progress, print_result, printable
 from meshnode.cli.progress import progress
-from meshnode.cli.row_readers import FORMATS, ParsedRow, UnreadableError, check_bom, detect_format, read_rows
-from meshnode.errors import MembershipError, RegistrationError, UsageError, unreadable_file
-from meshnode.limits import EVENT_BYTES
+from meshnode.errors import FileFormatError, TransportError, UsageError, reason_of, unreadable_file
+from meshnode.features.table_files.formats import IMPORT_FORMATS, format_of
 from meshnode.model.formatting import pluralize
+from meshnode.util.temp_files import TempFile
 
-BATCH_CHARACTERS = 4 * EVENT_BYTES  # text and blob size per batch, to keep requests small
-PROBLEMS_SHOWN = 1000  # further bad rows are only counted
-_PEEK_BYTES = 4096
+_DECIMAL_MARKS: Final = {"point": ".", "comma": ","}
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
-    parser.add_argument("file", metavar="FILE", help="a .csv, .tsv or .jsonl file, or `-` for standard input")
-    parser.add_argument("--format", choices=FORMATS, help="file format (default: detected from the name or content)")
-    parser.add_argument("--encoding", default="utf-8", metavar="NAME", help="text encoding (default: utf-8)")
+    add = parser.add_argument
+    add("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
+    add("file", metavar="FILE", help="a .csv, .tsv, .json, .jsonl or .xlsx file, or `-` for standard input")
+    add("--create", action="store_true", help="create the table if needed, with types inferred from the file")
+    add("--key", action="append", default=[], metavar="COLUMN", help="a key column for --create; repeatable")
+    add("--dry-run", action="store_true", help="report what would be written, and change nothing")
+    add("--atomic", action="store_true", help="write all rows in one transaction, or none if any is invalid")
+    add("--format", choices=IMPORT_FORMATS, help="file format (default: detected from the name or content)")
+    add("--encoding", metavar="NAME", help="text encoding (default: UTF-8, or as the byte-order mark says)")
+    add("--delimiter", metavar="CHARACTER", help="field separator (default: comma, semicolon, tab or bar, detected)")
+    add("--decimal", choices=tuple(_DECIMAL_MARKS), help="the decimal mark in numbers")
+    add("--sheet", metavar="NAME", help="the worksheet to read")
+    add("--footer", choices=("skip", "keep"), help="what to do with a totals row or notes below the data")
+    add("--null", action="append", default=[], metavar="TEXT", help="a cell text that means null; repeatable")
+    add("--rename", action="append", default=[], metavar="NAME=COLUMN", help="read NAME as COLUMN; repeatable")
+    add("--ignore-unknown", action="store_true", help="leave out columns that the table does not have")
+    add("--unescape", action="store_true", help="remove the apostrophe before formula-like text")
+    add("--mixed-types", action="store_true", help="store a value that does not fit its column's type as it is")
 
 
 def run(options: argparse.Namespace) -> int:
     """Import the file and print how many rows were written and refused."""
-    try:
-        codecs.lookup(options.encoding)
-    except LookupError as error:
-        raise UsageError(f"unknown encoding {options.encoding!r}") from error
-    importer = connect.run(_import(options))
-    counts = {"rows": importer.written, "refused": importer.refused}
-    left_out = f", {importer.refused} refused" if importer.refused else ""
-    print_result(counts, options.output, f"{pluralize(importer.written, 'row')} written{left_out}")
-    return 1 if importer.refused else 0
+    shown = "standard input" if options.file == "-" else options.file
+    result = connect.run(_import(options, shown))
+    for each in (*result.warnings, *result.problems):
+        print_progress(f"meshnode: {shown}:{each.line}: {each.message}")
+    if result.problems and result.refused > len(result.problems):
+        print_progress(f"meshnode: and {result.refused - len(result.problems)} more bad rows")
+    counts: dict[str, Any] = {"rows": result.rows, "refused": result.refused}
+    extras = {"duplicates": result.duplicates, "created": result.created, "dry_run": options.dry_run}
+    counts |= {name: value for name, value in extras.items() if value}
+    print_result(counts, options.output, _summary(result, dry_run=options.dry_run))
+    return 1 if result.refused else 0
 
 
-async def _import(options: argparse.Namespace) -> Importer:
-    with _opened(options.file) as file:
-        async with connect.open_for_writing(options, "import") as operations:
-            table = await find_table(operations, options.table)
-            shown = "standard input" if options.file == "-" else options.file
-            importer = Importer(operations, table.table, shown)
-            size = os.fstat(file.fileno()).st_size or None
-            with progress(os.path.basename(shown), "rows") as advance:
-                try:
-                    check_bom(first := file.peek(_PEEK_BYTES), options.encoding)
-                    kind = options.format or detect_format(options.file, first)
-                    for read in read_rows(file, kind, options.encoding, table):
-                        await importer.take(read)
-                        advance(file.tell() if size else 0, size, importer.written)
-                except UnreadableError as error:
-                    importer.refuse(error.line, str(error))
-                await importer.flush()
-                advance(size or 0, size, importer.written)
-            importer.close()
-            return importer
+async def _import(options: argparse.Namespace, shown: str) -> TableImport:
+    from meshnode.features.table_files.importer import import_file
+    from meshnode.features.table_files.source import check_options
+
+    wanted, last = _import_options(options), None
+    check_options(wanted)
+    with _regular_file(options) as path, _opened(path) as file:
+        async with connect.open_for_writing(options, "import") as node:
+            if path.name != Path(options.file).name:  # the copy of a pipe has no extension
+                wanted = replace(wanted, format=wanted.format or format_of(options.file))
+            steps: AsyncIterator[TableImport]
+            if wanted.atomic or wanted.dry_run:  # only the node can hold a transaction open
+                steps = node.import_table(options.table, path, wanted)
+            else:  # parsing here keeps a running node responsive, and needs no access to the file from it
+                steps = import_file(node, options.table, file, str(path), wanted)
+            try:
+                with progress(os.path.basename(shown), "rows") as advance:
+                    async for last in steps:
+                        advance(last.rows, last.total or None, last.rows if last.total else last.checked)
+            except FileFormatError as error:
+                print_progress(f"meshnode: {shown}{str(error).removeprefix(str(path))}")
+                return TableImport(table=options.table, rows=last.rows if last and not wanted.atomic else 0, refused=1)
+    if last is None or not last.done:
+        raise TransportError("the node stopped during the import: import the file again")
+    return last
 
 
-class Importer:
-    """Writes rows in batches of one transaction each. A refused batch is retried row by row to find the bad rows."""
-
-    def __init__(self, operations: Operations, table: str, source: str) -> None:
-        self._operations = operations
-        self._table = table
-        self._source = source
-        self._batch: list[tuple[int, RowChange]] = []
-        self._characters = 0
-        self.written = 0
-        self.refused = 0
-
-    async def take(self, read: ParsedRow) -> None:
-        """Queue a valid row or report an invalid one."""
-        if read.row is None:
-            self.refuse(read.line, read.problem)
-            return
-        size = sum(len(value) for value in read.row.columns.values() if isinstance(value, str | bytes))
-        if self._characters + size > BATCH_CHARACTERS:
-            await self.flush()
-        self._batch.append((read.line, read.row))
-        self._characters += size
-        if len(self._batch) >= ROWS_PER_IMPORT:
-            await self.flush()
-
-    async def flush(self) -> None:
-        """Write the queued rows."""
-        batch, self._batch, self._characters = self._batch, [], 0
-        if not batch:
-            return
-        try:
-            self.written += (await self._operations.import_rows(self._table, [row for _, row in batch])).rows
-        except RegistrationError:
-            raise  # about the table, not about a row
-        except MembershipError as error:  # every remaining row would fail the same way
-            raise MembershipError(f"import stopped after {pluralize(self.written, 'row')}: {error}") from error
-        except UsageError:
-            for line, row in batch:
-                await self._single(line, row)
-
-    async def _single(self, line: int, row: RowChange) -> None:
-        try:
-            self.written += (await self._operations.import_rows(self._table, [row])).rows
-        except UsageError as error:
-            self.refuse(line, str(error))
-
-    def refuse(self, line: int | None, problem: str) -> None:
-        """Count and report a bad row or an unreadable file."""
-        self.refused += 1
-        if self.refused <= PROBLEMS_SHOWN:
-            where = self._source if line is None else f"{self._source}:{line}"
-            print(f"meshnode: {printable(where)}: {printable(problem)}", file=sys.stderr)
-
-    def close(self) -> None:
-        """Print the number of bad rows that were not listed."""
-        if self.refused > PROBLEMS_SHOWN:
-            print(f"meshnode: and {self.refused - PROBLEMS_SHOWN} more bad rows", file=sys.stderr)
+def _import_options(options: argparse.Namespace) -> ImportOptions:
+    if invalid := [each for each in options.rename if "=" not in each]:
+        raise UsageError(f"invalid --rename {invalid[0]!r}: use NAME=COLUMN")
+    converted: dict[str, Any] = {
+        "rename": dict(each.rsplit("=", 1) for each in options.rename),
+        "decimal": _DECIMAL_MARKS.get(options.decimal),
+        "delimiter": "\t" if options.delimiter in ("tab", "\\t") else options.delimiter,
+    }
+    return ImportOptions(**{name: getattr(options, name) for name in ImportOptions.__struct_fields__} | converted)
 
 
 @contextmanager
-def _opened(name: str) -> Iterator[io.BufferedReader]:
-    if name == "-":
-        yield cast(io.BufferedReader, sys.stdin.buffer)
+def _regular_file(options: argparse.Namespace) -> Iterator[Path]:
+    """Yield the file's absolute path. A pipe is copied into the home first, because the import reads it twice."""
+    name = options.file
+    if name != "-" and os.path.isfile(name) and not name.startswith(("/dev/stdin", "/dev/fd/", "/proc/")):
+        yield Path(name).absolute()
         return
+    with ExitStack() as stack:
+        source = sys.stdin.buffer if name == "-" else stack.enter_context(_opened(name))
+        folder = connect.home_path(options).absolute()
+        try:
+            copy = TempFile(folder if folder.is_dir() else Path(tempfile.gettempdir()))
+            stack.callback(copy.discard)
+            shutil.copyfileobj(source, copy.file)
+            copy.file.flush()
+        except OSError as error:
+            raise UsageError(f"cannot make a temporary copy of the input: {reason_of(error)}") from error
+        yield copy.path
+
+
+def _opened(path: str | Path) -> BinaryIO:
     try:
-        file = open(name, "rb")  # noqa: SIM115  # closed below; only errors from open() are translated
+        return open(path, "rb")
     except OSError as error:
-        raise unreadable_file(name, error) from error
-    with file:
-        yield file
+        raise unreadable_file(path, error) from error
+
+
+def _summary(result: TableImport, *, dry_run: bool) -> str:
+    text = f"{pluralize(result.rows, 'row')} {'would be written' if dry_run else 'written'}"
+    if result.duplicates and result.rows:
+        text += f" ({pluralize(result.duplicates, 'duplicate key')})"
+    if result.refused:
+        text += f", {result.refused} refused"
+    if not result.created:
+        return text
+    columns = ", ".join(f"{name} {kind}".strip() for name, kind in result.created.items())
+    return printable(f"{'Would create' if dry_run else 'Created'} table {result.table}: {columns}") + f"\n{text}"

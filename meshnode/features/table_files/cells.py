@@ -1,0 +1,108 @@
+"""Converts the values in a file to the types of their columns."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from meshnode.api.column_values import affinity, parse_column_value, split_key
+from meshnode.api.interface import values_size
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import ColumnView, RowChange, TableView
+from meshnode.api.views.table_files import ImportOptions
+from meshnode.errors import UsageError
+from meshnode.features.table_files.numbers import BOOLEANS, plain_number, whole_part
+from meshnode.features.table_files.records import BadCell, MarkedText, RawRow, is_blank
+from meshnode.features.table_files.text_input import check_decoded
+from meshnode.limits import EVENT_BYTES
+
+BLOB_LITERAL: Final = re.compile(r"[xX]'((?:[0-9a-fA-F]{2})*+)'")
+EXACT_FLOAT: Final = 2**53  # a larger float may be a rounded integer
+_NULL_WORDS: Final = frozenset({"null", "none", "na", "n/a", "#n/a", "nan", "\\n", "-"})
+
+
+def holds_numbers(column: ColumnView) -> bool:
+    """Return whether a column is meant for numbers. Dates have NUMERIC affinity too, but are not."""
+    kind = affinity(column.type)
+    return kind in ("integer", "real") or (kind == "numeric" and bool(re.search("NUM|DEC|MONEY", column.type.upper())))
+
+
+class Converter:
+    """Converts the rows of one file for one table."""
+
+    def __init__(self, table: TableView, options: ImportOptions) -> None:
+        self._table = table
+        self._options = options
+        self._columns = {column.name: (column, affinity(column.type)) for column in (*table.key, *table.columns)}
+        self._key_names = [column.name for column in table.key]
+
+    def convert(self, row: RawRow) -> RowChange:
+        """Return the change that a row stands for. Raises UsageError if it is invalid."""
+        for name in self._key_names:
+            if not row.typed and (row.values[name] is None or is_blank(row.values[name])):
+                raise UsageError(f"the key column {name!r} is empty")
+        values = validate_values({name: self._value(name, raw, typed=row.typed) for name, raw in row.values.items()})
+        if values_size(values) > EVENT_BYTES:
+            raise UsageError(f"the row is larger than the limit of {EVENT_BYTES} bytes")
+        key, columns = split_key(self._table, values)
+        return RowChange(key=key, columns=columns)
+
+    def _value(self, name: str, raw: Any, *, typed: bool) -> Any:
+        column, kind = self._columns[name]
+        if isinstance(raw, BadCell):
+            raise UsageError(f"column {name!r}: {raw.problem}")
+        if isinstance(raw, MarkedText):
+            check_decoded(raw.text, name)
+            return None if raw.text.strip() in self._options.null else raw.text
+        if isinstance(raw, str):
+            check_decoded(raw, name)
+            if raw.strip() in self._options.null:
+                return None
+            if kind in ("text", "any") or (typed and (self._options.mixed_types or kind not in ("integer", "real"))):
+                return raw
+        try:
+            return self._parse(raw, column, kind) if isinstance(raw, str) else self._fit(raw, column, kind, typed=typed)
+        except UsageError as error:
+            if self._options.mixed_types:
+                return raw
+            if isinstance(raw, str) and raw.strip().lower() in _NULL_WORDS:
+                raise UsageError(f"{error}: pass --null {raw.strip()!r} if it stands for no value") from error
+            if typed or not isinstance(raw, str):
+                raise UsageError(f"{error}; --mixed-types stores it as it is") from error
+            raise
+
+    def _parse(self, text: str, column: ColumnView, kind: str) -> Any:
+        """Convert text for a column that is not a text column."""
+        bare = text.strip()
+        if not bare:
+            return None
+        if kind == "blob":
+            literal = BLOB_LITERAL.fullmatch(bare)
+            return parse_column_value(literal[1] if literal else bare, column)
+        if bare.lower() in BOOLEANS and (kind == "integer" or "BOOL" in column.type.upper()):
+            return int(BOOLEANS[bare.lower()])
+        if not holds_numbers(column):
+            return parse_column_value(text, column)
+        number = plain_number(bare, self._options.decimal or ".")
+        if kind == "integer":
+            number = whole_part(number)
+        if number is None and (kind != "numeric" or plain_number(bare, ",") or plain_number(bare, ".")):
+            wanted = "an integer" if kind == "integer" else "a finite number"
+            raise UsageError(f"column {column.name!r} takes {wanted}, not {text[:40]!r}")
+        return parse_column_value(number or text, column)
+
+    def _fit(self, value: Any, column: ColumnView, kind: str, *, typed: bool) -> Any:
+        """Convert a value that has a type in the file."""
+        is_key = column.name in self._key_names
+        is_whole = isinstance(value, float) and value.is_integer() and abs(value) <= EXACT_FLOAT
+        if kind == "text" and isinstance(value, int | float) and not typed:  # as the worksheet shows it
+            return str(value).upper() if isinstance(value, bool) else str(int(value) if is_whole else value)
+        if kind == "text" and is_key and type(value) is int:
+            return str(value)
+        if kind == "integer" and is_whole:
+            return int(value)
+        if kind == "integer" and isinstance(value, float):
+            raise UsageError(f"column {column.name!r} takes an integer, not {value!r}")
+        if kind == "blob" and isinstance(value, int | float) and not typed and not self._options.mixed_types:
+            raise UsageError(f"column {column.name!r} holds bytes: write them as x'00ff'")
+        return value

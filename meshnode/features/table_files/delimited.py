@@ -1,0 +1,77 @@
+"""Splits CSV and TSV text into records."""
+
+from __future__ import annotations
+
+import csv
+from collections.abc import Generator, Iterator
+from typing import BinaryIO, Final
+
+from meshnode.features.table_files import text_input
+from meshnode.features.table_files.records import BadRow, Record
+from meshnode.features.table_files.text_input import Lines, TooLongError, open_text
+
+USUAL_DELIMITERS: Final = (",", ";", "\t", "|")
+
+
+def read_records(
+    file: BinaryIO, encoding: str, delimiter: str, *, padded: bool = False
+) -> Generator[Record | BadRow, None, None]:
+    """Yield the file's records. With `padded`, spaces around a cell are not part of it."""
+    csv.field_size_limit(text_input.LINE_CHARACTERS)
+    with open_text(file, encoding) as text:
+        lines, taken = Lines(text), list[str]()
+        reader = None
+        while True:
+            reader = reader or csv.reader(
+                _recording(lines, taken), delimiter=delimiter, strict=True, skipinitialspace=padded
+            )
+            first = lines.number + 1
+            taken.clear()
+            try:
+                cells = next(reader)
+            except StopIteration:
+                return
+            except TooLongError as error:
+                reader = None
+                yield BadRow(first, str(error))
+            except csv.Error as error:
+                reader = None
+                if delimiter == "\t":  # many programs write TSV without quoting, so a quote is just a character
+                    lines.unread(taken[1:], after=first)
+                    yield Record(first, taken[0].rstrip("\r\n").split("\t"))
+                else:
+                    yield BadRow(first, _problem(str(error)))
+            else:
+                quoted = _quoted("".join(taken), cells, padded=padded)
+                if padded:
+                    cells = [cell if quoted and quoted[at] else cell.strip() for at, cell in enumerate(cells)]
+                yield Record(first, cells, quoted)
+
+
+def _recording(lines: Lines, taken: list[str]) -> Iterator[str]:
+    size = 0
+    for line in lines:
+        size = size + len(line) if taken else len(line)
+        if size > text_input.LINE_CHARACTERS:
+            raise TooLongError
+        taken.append(line)
+        yield line
+
+
+def _quoted(source: str, cells: list[str], *, padded: bool) -> list[bool] | None:
+    """Return which cells were in quotes, which Python 3.11's `csv` does not report."""
+    if '"' not in source:
+        return None
+    found, at = [], 0
+    for cell in cells:
+        while padded and source.startswith(" ", at):
+            at += 1
+        found.append(source.startswith('"', at))
+        at += len(cell) + 1 + (cell.count('"') + 2 if found[-1] else 0)
+    return found
+
+
+def _problem(text: str) -> str:
+    if text == "unexpected end of data":
+        return "a quoted field begins here and never ends"
+    return f"invalid quoting: {text}"

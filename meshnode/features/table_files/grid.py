@@ -1,0 +1,145 @@
+"""Turns the records below a header into rows, leaving out blank rows, repeated headers and a footer."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from meshnode.api.column_values import affinity
+from meshnode.api.views.common import ColumnView
+from meshnode.api.views.table_files import ImportOptions
+from meshnode.errors import UsageError
+from meshnode.features.table_files.cells import BLOB_LITERAL
+from meshnode.features.table_files.columns import ColumnMatcher
+from meshnode.features.table_files.header import Header
+from meshnode.features.table_files.records import BadRow, MarkedText, RawRow, Record, UnreadableError, Warn, is_blank
+from meshnode.features.table_files.text_marks import FORMULA, MARK, TOTALS_LABEL, needs_mark
+
+FOOTER_RECORDS: Final = 20  # a longer run of rows is data
+_EXPORTED_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,18})(?P<real>(\.[0-9]+)?(e[+-][0-9]+)?)")
+
+
+class Grid:
+    """The body of a delimited file or a worksheet. With `ragged`, records may omit empty cells at their end."""
+
+    def __init__(
+        self, header: Header, columns: ColumnMatcher, options: ImportOptions, warn: Warn, *, ragged: bool = False
+    ) -> None:
+        header.check(columns)
+        self._header, self._matcher, self._options, self._warn, self._ragged = header, columns, options, warn, ragged
+        try:
+            named = iter(columns.match([name for name in header.names if name.strip()]))
+        except UsageError as error:
+            raise UnreadableError(header.record.line, str(error)) from error
+        self._columns = [next(named) if name.strip() else None for name in header.names]
+        self._unnamed = [at for at, name in enumerate(header.names) if not name.strip()]
+        self._text_at = [at for at, column in enumerate(self._columns) if column and affinity(column.type) == "text"]
+        self._quotes_text = bool(header.record.quoted and all(header.record.quoted))
+        self._extra: int | None = None  # empty cells that every record has beyond the header
+
+    def rows(self, records: Iterable[Record | BadRow]) -> Iterator[RawRow | BadRow]:
+        """Yield the rows. `records` is the whole file, including the header."""
+        if self._header.titles:
+            self._warn(self._header.record.line, "this line is the header; the text above it was skipped")
+        footer: list[Record] = []
+        after_blank = has_rows = False
+        for record in records:
+            if record.line <= self._header.record.line:
+                continue
+            if isinstance(record, Record):
+                if not (filled := record.filled()):
+                    after_blank = True
+                    continue
+                if self._is_header(record):
+                    self._warn(record.line, "a repeated header was skipped")
+                    continue
+                is_note = (after_blank or bool(footer)) and self._is_note(filled)
+                if has_rows and len(footer) < FOOTER_RECORDS and (is_note or self._is_totals(record, filled)):
+                    footer.append(record)
+                    continue
+            yield from map(self._row, footer)
+            footer.clear()
+            after_blank, has_rows = False, True
+            yield self._row(record) if isinstance(record, Record) else record
+        yield from map(self._row, self._kept(footer))
+
+    def _is_header(self, record: Record) -> bool:
+        first, names = record.cells[0], self._header.names
+        return len(names) > 1 and record.cells[1:] == names[1:] and str(first).lstrip("\ufeff") == names[0]
+
+    def _is_note(self, filled: list[Any]) -> bool:
+        return len(filled) == 1 and len(self._columns) > 1 and " " in str(filled[0]).strip()
+
+    def _is_totals(self, record: Record, filled: list[Any]) -> bool:
+        """Return whether the record starts with a label such as "Total", in place of a key."""
+        if not (isinstance(filled[0], str) and TOTALS_LABEL.fullmatch(filled[0])):
+            return False
+        cells = zip(self._columns, record.cells, strict=False)
+        keys = [cell for column, cell in cells if column and column.name in self._matcher.key_names]
+        return filled[0] in keys or all(map(is_blank, keys))
+
+    def _kept(self, footer: list[Record]) -> list[Record]:
+        if not footer or self._options.footer == "keep":
+            return footer
+        if self._options.footer == "skip":
+            return []
+        raise UnreadableError(
+            footer[0].line,
+            f"the row {str(footer[0].filled()[0])[:40]!r} looks like a totals row or a note: pass --footer skip to "
+            "leave it out, or --footer keep to import it",
+        )
+
+    def _row(self, record: Record) -> RawRow | BadRow:
+        cells, width = record.cells, len(self._columns)
+        if self._extra is None:
+            self._extra = len(cells) - width if len(cells) > width and all(map(is_blank, cells[width:])) else 0
+        if len(cells) != width and not self._fits(cells):
+            return BadRow(record.line, f"{len(cells)} fields, but the header has {width}")
+        for at in (*self._unnamed, *range(width, len(cells))):
+            if at < len(cells) and not is_blank(cells[at]):
+                try:
+                    self._matcher.check_unnamed(at + 1)
+                except UsageError as error:
+                    raise UnreadableError(record.line, str(error)) from error
+        cells = cells[:width] + [""] * (width - len(cells))
+        quoted = self._exported_quoting(record)
+        values = {}
+        for at, (column, cell) in enumerate(zip(self._columns, cells, strict=True)):
+            if column is not None:
+                values[column.name] = self._exported(cell, column, quoted, at) if quoted else self._plain(cell, record)
+        return RawRow(record.line, values)
+
+    def _fits(self, cells: list[Any]) -> bool:
+        """Return whether a record of another width differs from the header only in trailing empty columns."""
+        width = len(self._columns)
+        if len(cells) < width:
+            return self._ragged or all(at in self._unnamed for at in range(len(cells), width))
+        return self._ragged or (len(cells) - width == self._extra and all(map(is_blank, cells[width:])))
+
+    def _exported_quoting(self, record: Record) -> list[bool] | None:
+        """Return which cells are quoted, if the header and the record quote all their text as `export` does."""
+        if not self._quotes_text or len(record.cells) != len(self._columns):
+            return None
+        quoted, cells = record.quoted or [False] * len(record.cells), record.cells
+        bare = (cells[at] for at in self._text_at if cells[at] and not quoted[at])
+        return quoted if all(map(BLOB_LITERAL.fullmatch, bare)) else None
+
+    def _exported(self, cell: str, column: ColumnView, quoted: list[bool], at: int) -> Any:
+        untyped = affinity(column.type) == "any"
+        if quoted[at]:
+            if cell.startswith(MARK) and needs_mark(cell, column, is_key=column.name in self._matcher.key_names):
+                return MarkedText(cell[1:])
+            return MarkedText(cell) if untyped and cell.strip() and not all(quoted) else cell
+        if blob := BLOB_LITERAL.fullmatch(cell):
+            return bytes.fromhex(blob[1])
+        if affinity(column.type) in ("any", "blob") and (number := _EXPORTED_NUMBER.fullmatch(cell)):
+            return float(cell) if number["real"] else int(cell)
+        return cell or None
+
+    def _plain(self, cell: Any, record: Record) -> Any:
+        if isinstance(cell, str) and cell.startswith(MARK) and FORMULA.match(cell.lstrip(MARK)):
+            if self._options.unescape:
+                return cell[1:]
+            self._warn(record.line, "an apostrophe before formula-like text was kept: pass --unescape to remove it")
+        return cell

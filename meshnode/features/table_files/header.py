@@ -1,0 +1,75 @@
+"""Finds the header among the first records of a file, below any titles."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from meshnode.features.table_files.columns import ColumnMatcher
+from meshnode.features.table_files.records import BadRow, Record, UnreadableError
+
+HEADER_RECORDS: Final = 100  # how far down the header may be
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """The record that is most likely the header."""
+
+    record: Record
+    names: list[str]
+    missing_key: str | None
+    known: int  # names that are columns of the table
+    titles: int  # records above it that are not blank
+
+    @property
+    def rank(self) -> tuple[bool, bool, int, int]:
+        """Orders candidates. A lone cell that names the key may be a title, so wider records come first."""
+        if self.missing_key is None:
+            return True, len(self.record.filled()) > 1, self.known, -self.record.line
+        return False, self.known > 0, self.known or len(self.record.filled()), -self.record.line
+
+    def check(self, columns: ColumnMatcher) -> None:
+        """Raise UnreadableError unless the header names the table's key."""
+        if self.missing_key is None:
+            return
+        shown = ", ".join(repr(name[:40]) for name in self.names[:8])
+        hint = " or --delimiter CHARACTER" if len(self.names) == 1 and not self.known else ""
+        raise UnreadableError(
+            self.record.line,
+            f"the header does not name the key column {self.missing_key!r} of {columns.table.table} (found {shown}): "
+            f"add a header, or pass --rename NAME={self.missing_key}{hint}",
+        )
+
+
+def find_header(records: Iterable[Record | BadRow], columns: ColumnMatcher) -> Header | BadRow | None:
+    """Return the best candidate, or else the first unreadable record, or None if the file is blank."""
+    best, bad, titles = None, None, 0
+    for record in islice(records, HEADER_RECORDS):
+        if isinstance(record, BadRow):
+            bad = bad or record
+        elif record.filled():
+            names = [str(cell) for cell in record.cells]
+            known = sum(columns.find(name) is not None for name in names)
+            header = Header(record, names, columns.missing_key(names), known, titles)
+            if best is None or (header.rank > best.rank and (best.missing_key is not None or known > best.known)):
+                best = header
+            if best.missing_key is None and best.known == len(best.record.filled()) > 1:
+                break
+        else:
+            continue
+        titles += 1
+    return best or bad
+
+
+def best_header(found: Iterable[Header | BadRow | None]) -> Header:
+    """Return the best of several readings of a file. Raises UnreadableError if none has a header."""
+    found = list(found)
+    best = max((each for each in found if isinstance(each, Header)), key=lambda header: header.rank, default=None)
+    bad = next((each for each in found if isinstance(each, BadRow)), None)
+    if best is not None and (best.known or bad is None):
+        return best
+    if bad is not None:
+        raise UnreadableError(bad.line, f"no header: {bad.problem}")
+    raise UnreadableError(1, "the file is empty: its first line must name the columns")

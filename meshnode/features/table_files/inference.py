@@ -1,0 +1,72 @@
+"""Infers the column types of a new table from all the values in a file."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from typing import Any, Final
+
+from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW
+from meshnode.api.views.common import ColumnView, TableView
+from meshnode.api.views.table_files import ImportOptions
+from meshnode.features.table_files.cells import EXACT_FLOAT
+from meshnode.features.table_files.columns import ColumnMatcher
+from meshnode.features.table_files.numbers import plain_number, whole_part
+from meshnode.features.table_files.records import BadCell, RawRow
+
+_CODE: Final = re.compile(r"[+(]|.*-$|-?0[0-9]|.*[0-9] [0-9]|[0-9]+[eE][0-9]+$")  # phone numbers, postal codes, hex ids
+_TYPES: Final = {"integer": "INTEGER", "large": "INTEGER", "real": "REAL", "blob": "BLOB"}
+
+
+class TypeInference:
+    """Chooses for each column the narrowest type that keeps all its values."""
+
+    def __init__(self, options: ImportOptions) -> None:
+        self._options = options
+        self._kinds: defaultdict[str, set[str]] = defaultdict(set)
+        self._typed = False
+
+    def add(self, row: RawRow) -> None:
+        """Note the values in a row."""
+        self._typed = row.typed
+        for name, value in row.values.items():
+            if kind := self._kind(value, typed=row.typed):
+                self._kinds[name].add(kind)
+
+    def table(self, columns: ColumnMatcher) -> TableView:
+        """Return the table for the columns that the file named."""
+        key = [ColumnView(name=name, type=self._type(name).replace("REAL", "TEXT")) for name in columns.key_names]
+        names = (name for name in columns.by_name if name not in columns.key_names)
+        others = [ColumnView(name=name, type=self._type(name)) for name in names]
+        return TableView(table=columns.table.table, key=key, columns=others)
+
+    def _type(self, name: str) -> str:
+        kinds = self._kinds[name]
+        types = {_TYPES.get(kind, "TEXT") for kind in kinds} or {"TEXT"}
+        if len(types) == 1:
+            return types.pop()
+        if kinds == {"integer", "real"}:
+            return "REAL"
+        return "" if self._typed else "TEXT"  # an untyped column keeps each JSON value's own type
+
+    def _kind(self, value: Any, *, typed: bool) -> str | None:
+        if value is None or isinstance(value, BadCell):
+            return None
+        if isinstance(value, str):
+            if value.strip() in self._options.null:
+                return None
+            return "text" if typed else self._text_kind(value.strip())
+        if isinstance(value, int) and INTEGER_LOW <= value <= INTEGER_HIGH:
+            return "integer" if abs(value) <= EXACT_FLOAT else "large"
+        return "real" if isinstance(value, float) else "blob" if isinstance(value, bytes) else "text"
+
+    def _text_kind(self, text: str) -> str | None:
+        if not text:
+            return None
+        if text.lower() in ("true", "false"):
+            return "integer"
+        # Without --decimal, either mark makes a number here, so that the check of the file then asks for the flag.
+        number = next(filter(None, (plain_number(text, mark) for mark in self._options.decimal or ".,")), None)
+        if number is None or _CODE.match(text) or len(number) > 24:
+            return "text"
+        return self._kind(int(number), typed=False) if whole_part(number) == number else "real"

@@ -1,0 +1,70 @@
+"""The values that pass from a file's reader to the importer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from meshnode.errors import UsageError
+
+Warn = Callable[[int, str], None]
+"""Records a warning about a line. A repeated message is recorded once."""
+
+
+class UnreadableError(UsageError):
+    """The file cannot be read, or can be read in more than one way. `line` is 1-based."""
+
+    def __init__(self, line: int, message: str) -> None:
+        super().__init__(message)
+        self.line = line
+
+
+@dataclass(slots=True)
+class Record:
+    """One row of cells in a delimited file or a worksheet."""
+
+    line: int  # on which it starts
+    cells: list[Any]
+    quoted: list[bool] | None = None  # which cells were in quotes, if any was
+
+    def filled(self) -> list[Any]:
+        """Return the cells that are not blank."""
+        return [cell for cell in self.cells if not is_blank(cell)]
+
+
+@dataclass(slots=True)
+class RawRow:
+    """A row's values by column name, before conversion to the columns' types."""
+
+    line: int
+    values: dict[str, Any]
+    typed: bool = False  # as in JSON, a string is meant as text
+
+
+@dataclass(frozen=True, slots=True)
+class BadRow:
+    """A row that cannot be imported."""
+
+    line: int
+    problem: str
+    once: bool = False  # one flag fixes every row with this problem, so list only the first
+
+
+@dataclass(frozen=True, slots=True)
+class MarkedText:
+    """Text that is stored as it is, whatever the column's type."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class BadCell:
+    """A worksheet cell without a usable value."""
+
+    problem: str
+
+
+def is_blank(cell: Any) -> bool:
+    """Return whether a cell is empty or contains only white space."""
+    return isinstance(cell, str) and not cell.strip()

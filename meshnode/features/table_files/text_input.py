@@ -1,0 +1,122 @@
+"""Detects a file's encoding and reads its lines. Files are untrusted, so line length is bounded."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import BinaryIO, Final, TextIO
+
+from meshnode.errors import UsageError, reason_of
+from meshnode.features.table_files.records import UnreadableError
+from meshnode.limits import EVENT_BYTES, KIB
+
+LINE_CHARACTERS = 8 * EVENT_BYTES  # a longer line cannot fit in an event, however it is quoted
+CHUNK: Final = 64 * KIB
+_MARKS: Final = (
+    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
+    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
+    ((codecs.BOM_UTF8,), "utf-8"),
+)
+_UNMARKED: Final = ((rb"(?:[^\0]\0){2}", "utf-16-le"), (rb"(?:\0[^\0]){2}", "utf-16-be"))
+_UNDECODED: Final = re.compile("[\udc80-\udcff]")  # as `surrogateescape` marks bytes
+_DECODED: Final = re.compile("[^\0-\x7f\udc80-\udcff]")
+
+
+class TooLongError(Exception):
+    """A line exceeded the limit and was skipped."""
+
+    def __init__(self) -> None:
+        super().__init__(f"the line is longer than {LINE_CHARACTERS} characters")
+
+
+def detect_encoding(file: BinaryIO) -> str:
+    """Return the file's Unicode encoding. Raises UnreadableError for a legacy one, which cannot be told reliably."""
+    file.seek(0)
+    first = file.read(4)
+    for marks, encoding in _MARKS:
+        if first.startswith(marks):
+            return encoding
+    for pattern, encoding in _UNMARKED:
+        if re.match(pattern, first):
+            return encoding
+    _check_utf8(file)
+    return "utf-8"
+
+
+def _check_utf8(file: BinaryIO) -> None:
+    """Accept a file whose non-ASCII text is mostly UTF-8: stray bytes in it invalidate only their own rows."""
+    line, balance, first = 1, 0, None
+    with open_text(file, "utf-8", newline=None) as text:
+        while chunk := text.read(CHUNK):
+            if not chunk.isascii():
+                balance += len(_DECODED.findall(chunk)) - len(_UNDECODED.findall(chunk))
+                if first is None and (found := _UNDECODED.search(chunk)):
+                    first = line + chunk.count("\n", 0, found.start()), ord(found[0]) - 0xDC00
+            line += chunk.count("\n")
+    if first is not None and balance <= 0:
+        raise UnreadableError(
+            first[0],
+            f"the file is not UTF-8 (byte 0x{first[1]:02x}): pass its encoding, such as --encoding cp1252 for "
+            "Western European Windows",
+        )
+
+
+def check_decoded(text: str, column: str | None = None) -> None:
+    """Raise UsageError if the text contains undecodable bytes."""
+    if not text.isascii() and (found := _UNDECODED.search(text)):
+        where = "" if column is None else f" in column {column!r}"
+        raise UsageError(f"cannot decode byte 0x{ord(found[0]) - 0xDC00:02x}{where}: save as UTF-8, or pass --encoding")
+
+
+@contextmanager
+def open_text(file: BinaryIO, encoding: str, newline: str | None = "") -> Iterator[TextIO]:
+    """Decode a file from its start, and leave it open."""
+    file.seek(0)
+    text = io.TextIOWrapper(file, encoding=encoding, errors="surrogateescape", newline=newline)
+    try:
+        yield text
+    finally:
+        if not file.closed:
+            text.detach()
+
+
+class Lines:
+    """Counts lines and limits their length. Iteration can continue after TooLongError."""
+
+    def __init__(self, text: TextIO) -> None:
+        self._text = text
+        self._unread: list[str] = []
+        self.number = 0
+
+    def __iter__(self) -> Lines:
+        return self
+
+    def __next__(self) -> str:
+        self.number += 1
+        if self._unread:
+            return self._unread.pop()
+        try:
+            line = self._text.readline(LINE_CHARACTERS)
+            if len(line) == LINE_CHARACTERS and not line.endswith("\n"):
+                while (rest := self._text.readline(LINE_CHARACTERS)) and not rest.endswith("\n"):
+                    pass
+                raise TooLongError
+        except (UnicodeError, OSError) as error:  # a disk error, or a decoding error beyond surrogateescape
+            raise cannot_read(self.number, error) from error
+        if line in ("", "\x1a"):  # some DOS programs end a file with Ctrl-Z
+            raise StopIteration
+        return line.lstrip("\ufeff") if self.number == 1 else line
+
+    def unread(self, lines: list[str], after: int) -> None:
+        """Read these lines again. They follow the line numbered `after`."""
+        self._unread += reversed(lines)
+        self.number = after
+
+
+def cannot_read(line: int, error: Exception) -> UnreadableError:
+    """Describe a disk or decoding error."""
+    hint = "; check --encoding" if isinstance(error, UnicodeError) else ""
+    return UnreadableError(line, f"cannot read the rest of the file: {reason_of(error)}{hint}")

@@ -1,0 +1,340 @@
+"""Reading CSV, TSV, JSON and xlsx files. A bad row does not affect the others."""
+
+from __future__ import annotations
+
+import datetime
+import io
+import json
+from collections import namedtuple
+
+import openpyxl
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from meshnode.api.views.common import ColumnView, TableView
+from meshnode.api.views.table_files import ImportOptions
+from meshnode.features.table_files import text_input
+from meshnode.features.table_files.checked_file import CheckedFile
+from meshnode.features.table_files.records import UnreadableError
+from meshnode.features.table_files.report import Report
+
+TABLE = TableView(
+    table="notes",
+    key=[ColumnView(name="id", type="TEXT")],
+    columns=[
+        ColumnView(name="title", type="TEXT"),
+        ColumnView(name="n", type="INTEGER"),
+        ColumnView(name="x", type="REAL"),
+        ColumnView(name="raw", type="BLOB"),
+    ],
+)
+
+
+ParsedRow = namedtuple("ParsedRow", "line row problem")
+
+
+def check(data, name, **options):
+    report = Report("notes")
+    file = CheckedFile(io.BytesIO(data), name, TABLE, ImportOptions(**options), report)
+    list(file.check())
+    return [row for batch in file.batches() for row in batch], report.view(done=True)
+
+
+def read(data, kind="csv", **options):
+    rows, result = check(data, f"file.{kind}", **options)
+    found = [ParsedRow(line, row, "") for line, row in rows]
+    found += [ParsedRow(each.line, None, each.message) for each in result.problems]
+    return sorted(found, key=lambda each: each.line)
+
+
+def values(data, kind="csv", **options):
+    found = read(data, kind, **options)
+    assert all(each.row is not None for each in found), found
+    return [{**each.row.key, **each.row.columns} for each in found]
+
+
+def test_header_names_the_columns_in_any_order() -> None:
+    assert values(b"n,id,title\n7,a,Milk\n") == [{"n": 7, "id": "a", "title": "Milk"}]
+
+
+def test_tsv_is_split_on_tabs() -> None:
+    assert values(b"id\ttitle\na\tb,c\n", "tsv") == [{"id": "a", "title": "b,c"}]
+
+
+def test_byte_order_mark_is_stripped() -> None:
+    assert values(b'\xef\xbb\xbf"id",title\na,b\n') == [{"id": "a", "title": "b"}]
+    assert values(b'\xef\xbb\xbf{"id": "a"}\n', "jsonl") == [{"id": "a"}]
+
+
+def test_quoting_keeps_delimiters_quotes_and_line_breaks_and_lines_are_counted() -> None:
+    data = b'id,title\r\na,"x, ""y""\nz"\r\nb,\r\nc,1,2\r\n'
+    found = read(data)
+    assert [each.line for each in found] == [2, 4, 5]
+    assert found[0].row is not None
+    assert found[0].row.columns == {"title": 'x, "y"\nz'}
+    assert found[2].problem == "3 fields, but the header has 2"
+
+
+def test_empty_cells_become_empty_text_or_null_and_blank_lines_are_skipped() -> None:
+    assert values(b"id,title,n,x,raw\n\na,,,,\n\n") == [{"id": "a", "title": "", "n": None, "x": None, "raw": None}]
+
+
+def test_cells_take_the_type_of_their_column() -> None:
+    assert values(b"id,title,n,x,raw\n1,007,-5,1e3,00ff\n") == [
+        {"id": "1", "title": "007", "n": -5, "x": 1000.0, "raw": b"\x00\xff"}
+    ]
+
+
+@pytest.mark.parametrize(
+    ("row", "says"),
+    [
+        (b"a,t,1.5", "takes an integer"),
+        (b"a,t,9223372036854775808", "64-bit"),
+        (b"a,t,1_000", "takes an integer"),
+        (b"a,t", "2 fields, but the header has 3"),
+        (b'a,"t" x,1', "invalid quoting"),
+        (b"a,\xff,1", "byte 0xff in column 'title'"),
+    ],
+)
+def test_a_bad_row_is_reported_with_its_line_and_skipped(row: bytes, says: str) -> None:
+    found = read(b"id,title,n\nfirst,t,1\n" + row + b"\nlast,t,2\n", encoding="utf-8")
+    assert [each.row is None for each in found] == [False, True, False]
+    assert says in found[1].problem
+    assert found[1].line == 3
+
+
+def test_unterminated_quote_reports_its_first_line() -> None:
+    found = read(b'id,title\na,b\nc,"d\ne,f\n')
+    assert [(each.line, each.problem) for each in found[1:]] == [(3, "a quoted field begins here and never ends")]
+
+
+@pytest.mark.parametrize(
+    ("data", "line", "says"),
+    [
+        (b"", 1, "empty"),
+        (b"id,titel\n", 1, "'titel' is not a column of notes"),
+        (b"title\n", 1, "key column 'id'"),
+        (b"id,id\n", 1, "twice"),
+        (b'"id\n', 1, "no header"),
+    ],
+)
+def test_a_file_without_a_usable_header_is_one_error(data: bytes, line: int, says: str) -> None:
+    with pytest.raises(UnreadableError, match=says) as caught:
+        read(data)
+    assert caught.value.line == line
+
+
+def test_utf16_is_detected_and_read_with_an_explicit_encoding() -> None:
+    data = "\ufeffid,title\na,ü\n".encode("utf-16-le")
+    assert values(data) == [{"id": "a", "title": "ü"}]
+    assert values("id,title\na,ü\n".encode("utf-16"), encoding="utf-16") == [{"id": "a", "title": "ü"}]
+
+
+def test_explicit_encodings_are_supported() -> None:
+    assert values("id,title\na,ü\n".encode("latin-1"), encoding="latin-1") == [{"id": "a", "title": "ü"}]
+
+
+def test_oversized_field_invalidates_only_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    big = b"x" * 1_000_000
+    assert values(b"id,title\na," + big + b"\n")[0]["title"] == big.decode()
+    monkeypatch.setattr(text_input, "LINE_CHARACTERS", 1000)
+    found = read(b"id,title\na," + b"x" * 5000 + b"\nb,y\n")
+    assert [each.row is None for each in found] == [True, False]
+    found = read(b'{"id": "' + b"x" * 5000 + b'"}\n{"id": "b"}\n', "jsonl")
+    assert [each.row is None for each in found] == [True, False]
+
+
+def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
+    data = b'{"id": "a", "n": null, "raw": {"$bytes": "00ff"}, "title": "\\u00fc"}\n\n{"id": "b", "x": 1.0}\n'
+    assert values(data, "jsonl") == [
+        {"id": "a", "n": None, "raw": b"\x00\xff", "title": "ü"},
+        {"id": "b", "x": 1.0},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("line", "says"),
+    [
+        (b"{", "invalid JSON"),
+        (b"[1]", "not a JSON object"),
+        (b'{"id": "a", "id": "b"}', "twice"),
+        (b'{"id": "a", "titel": 1}', "did you mean 'title'"),
+        (b'{"title": "a"}', "key column 'id'"),
+        (b'{"id": null}', "key column 'id'"),
+        (b'{"id": true}', "treats 1.0 and true as 1"),
+        (b'{"id": 1.5}', "treats 1.0 and true as 1"),
+        (b'{"id": "a", "n": 9223372036854775808}', "64-bit"),
+        (b'{"id": "a", "x": 1e999}', "too large"),
+        (b'{"id": "a", "x": NaN}', "NaN"),
+        (b'{"id": "a", "title": [1]}', "array"),
+        (b'{"id": "a", "title": {"b": 1}}', "object"),
+        (b'{"id": "a", "title": "\\ud800"}', "Unicode"),
+        (b'{"id": "a", "title": {"$bytes": "0"}}', "hex"),
+        (b'{"id": "a", "title": "\xff"}', "byte 0xff"),
+        (b"[" * 100_000, "nested"),
+        (b'{"id": "a", "n": ' + b"1" * 5000 + b"}", "invalid JSON"),
+    ],
+)
+def test_a_bad_object_is_reported_with_its_line_and_skipped(line: bytes, says: str) -> None:
+    found = read(b'{"id": "first"}\n' + line + b'\n{"id": "last"}\n', "jsonl", encoding="utf-8")
+    assert [each.row is None for each in found] == [False, True, False]
+    assert says in found[1].problem
+    assert found[1].line == 2
+
+
+@pytest.mark.parametrize(
+    ("name", "data"),
+    [
+        ("a.TSV", b"id\ttitle\na\tb\n"),
+        ("zone1970.tab", b"id\ttitle\na\tb\n"),
+        ("a.json", b'{"id": "a", "title": "b"}\n'),
+        ("-", b'\xef\xbb\xbf\n {"id": "a", "title": "b"}'),
+        ("-", b'[\n {"id": "a", "title": "b"}]'),
+        ("-", b"id,title\na,b"),
+    ],
+)
+def test_format_is_detected_from_the_name_or_first_character(name, data):
+    [(_, row)], _ = check(data, name)
+    assert (row.key, row.columns) == ({"id": "a"}, {"title": "b"})
+
+
+@settings(max_examples=60, derandomize=True, deadline=None)
+@given(st.binary(max_size=300), st.sampled_from(["csv", "tsv", "jsonl"]))
+def test_arbitrary_bytes_raise_only_unreadable_error(data: bytes, kind: str) -> None:
+    try:
+        found = read((b"" if kind == "jsonl" else b"id\n") + data, kind)
+    except UnreadableError:
+        return
+    assert all((each.row is None) == bool(each.problem) for each in found)
+
+
+PEOPLE = [{"id": "a", "title": "Müller", "n": 1}, {"id": "b", "title": "x y", "n": 1200}]
+PLAIN = "id,title,n\na,Müller,1\nb,x y,1200\n"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(PLAIN.replace(",", delimiter) for delimiter in (";", "\t", "|", ", ", " | ")),
+        *(PLAIN.replace("\n", end) for end in ("\r", "\r\n", "\r\r\n", ",\n", "\n,,\n \n")),
+        "sep=;\n" + PLAIN.replace(",", ";"),
+        "Stock, March\nID,17\n\n" + PLAIN,
+        PLAIN.replace("id,title,n", " ID ,Title ,N"),
+        PLAIN.replace("\nb", "\n\ufeffid,title,n\nb"),
+        PLAIN.replace(",1\n", ",TRUE\n").replace("1200", "1200.0"),
+        PLAIN.replace("1200", "1 200") + "\x1a",
+        '"id", "title", "n"\n"a", "Müller", "1"\n"b", "x y", "1,200.00"\n',
+        json.dumps(PEOPLE, indent=2),
+        json.dumps({"count": 2, "data": PEOPLE}, indent=2),
+        "".join(json.dumps(row, indent=2) for row in PEOPLE),
+        '{"ID": "a", "Title": "Müller", "n": 1.0}\n{"id": "b", "title": "x y", "n": "1200"}',
+    ],
+)
+def test_ordinary_layouts_give_the_same_rows(text):
+    assert repr(values(text.encode(), "txt")) == repr(PEOPLE)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_unicode_encodings_are_detected(encoding):
+    assert values(PLAIN.encode(encoding)) == values(json.dumps(PEOPLE).encode(encoding), "json") == PEOPLE
+
+
+@pytest.mark.parametrize(
+    ("data", "line", "flag", "options", "rows"),
+    [
+        (b"id,title\na,x\nb,\xfc\n", 3, "--encoding", {"encoding": "cp1252"}, [["a", "x"], ["b", "ü"]]),
+        (b"id;x\na;1,5\nb;1.234\n", 2, "--decimal", {"decimal": ","}, [["a", 1.5], ["b", 1234.0]]),
+        (b"id;x\na;1.234\n", 2, "--decimal", {"decimal": "."}, [["a", 1.234]]),
+        (b"id,n\na,1.000\n", 2, "--decimal", {"decimal": ","}, [["a", 1000]]),
+        (b'id,x\na,"1,200"\n', 2, "--decimal", {"decimal": "."}, [["a", 1200]]),
+        (b"id,n,extra\na,1,x\n", 1, "--ignore-unknown", {"ignore_unknown": True}, [["a", 1]]),
+        (b",id,n\n0,a,1\n", 2, "--ignore-unknown", {"ignore_unknown": True}, [["a", 1]]),
+        (b'{"id": "a", "extra": 1}', 1, "--ignore-unknown", {"ignore_unknown": True}, [["a"]]),
+        (b"Code,n\na,1\n", 1, "--rename", {"rename": {"code": "id"}}, [["a", 1]]),
+        (b"id:n\na:1\n", 1, "--delimiter", {"delimiter": ":"}, [["a", 1]]),
+        (b"id,n\na,1\nTotal,1\n", 3, "--footer", {"footer": "skip"}, [["a", 1]]),
+        (b"id,n\na,1\nTotal,1\n", 3, "--footer", {"footer": "keep"}, [["a", 1], ["Total", 1]]),
+        (b"id,n\na,1\n\nSource: the shop,\n", 4, "--footer", {"footer": "skip"}, [["a", 1]]),
+    ],
+)
+def test_an_ambiguous_file_is_one_error_that_names_the_flag(data, line, flag, options, rows):
+    with pytest.raises(UnreadableError, match=flag) as caught:
+        read(data, "txt")
+    assert caught.value.line == line
+    assert [list(row.values()) for row in values(data, "txt", **options)] == rows
+
+
+def test_one_certain_decimal_point_decides_for_its_column():
+    assert [row["x"] for row in values(b"id;x\na;1.234\nb;0.5\nc;(3)\n")] == [1.234, 0.5, -3.0]
+
+
+def test_a_stray_byte_in_utf8_text_invalidates_only_its_row():
+    found = read("id,title\na,äöü\n".encode() + b"b,\xff\n")
+    assert [each.row is None for each in found] == [False, True]
+
+
+def test_quotes_in_unquoted_tsv_are_text():
+    found = values(b'id\ttitle\na\t"Big" Al\nb\t"open\nc\tx\n', "tsv")
+    assert [row["title"] for row in found] == ['"Big" Al', '"open', "x"]
+
+
+def test_an_empty_key_is_refused_and_a_duplicate_is_reported():
+    rows, result = check(b"id,n\n,1\na,2\na,3\n", "a.csv")
+    assert (len(rows), result.refused, result.duplicates) == (2, 1, 1)
+    assert "empty" in result.problems[0].message
+    assert [(each.line, "first on line 3" in each.message) for each in result.warnings] == [(4, True)]
+
+
+@pytest.mark.parametrize("value", ["n/a", 1.5])
+def test_json_values_must_fit_an_integer_column(value):
+    data = json.dumps({"id": "a", "n": value}).encode()
+    assert "column 'n' takes an integer" in read(data, "jsonl")[0].problem
+    assert values(data, "jsonl", mixed_types=True) == [{"id": "a", "n": value}]
+    assert values(b"id,n\na,n/a\n", null=["n/a"]) == [{"id": "a", "n": None}]
+
+
+def test_apostrophes_in_other_programs_files_are_kept_with_a_warning():
+    data = b"id,title\na,'=1+1\n"
+    [(_, row)], result = check(data, "a.csv")
+    assert (row.columns["title"], "--unescape" in result.warnings[0].message) == ("'=1+1", True)
+    assert values(data, unescape=True)[0]["title"] == "=1+1"
+
+
+def test_a_json_array_is_read_across_buffer_boundaries(monkeypatch):
+    rows = [{"id": f"r{number}", "title": "é\n" * number, "x": -1.5e-9, "n": None} for number in range(30)]
+    monkeypatch.setattr("meshnode.features.table_files.json_rows.CHUNK", 7)
+    data = json.dumps(rows, indent=1).encode()
+    assert values(data, "json") == rows
+    assert read(data, "json")[1].line == 8
+    with pytest.raises(UnreadableError, match="invalid JSON"):
+        read(data[:-2], "json")
+
+
+def workbook(**sheets):
+    book, data = openpyxl.Workbook(), io.BytesIO()
+    for name, rows in sheets.items():
+        sheet = book.create_sheet(name)
+        for row in rows:
+            sheet.append(row)
+    book.save(data)
+    return data.getvalue()
+
+
+def test_worksheet_cells_are_converted_and_unusable_ones_refused():
+    rows = [["Stock"], [], ["ID", "Title", "n"], [7, datetime.date(2024, 3, 1), True], ["b"]]
+    found = read(workbook(data=[*rows, ["c", "#N/A"], ["d", "=1+1"]]), "xlsx")
+    assert [{**each.row.key, **each.row.columns} for each in found[:2]] == [
+        {"id": "7", "title": "2024-03-01", "n": 1},
+        {"id": "b", "title": "", "n": None},
+    ]
+    assert ("#N/A" in found[2].problem, "no stored result" in found[3].problem, found[3].line) == (True, True, 7)
+
+
+def test_several_fitting_worksheets_need_a_choice():
+    data = workbook(one=[["id"], ["a"]], two=[["id"], ["b"]])
+    with pytest.raises(UnreadableError, match="--sheet"):
+        read(data, "xlsx")
+    assert values(data, "xlsx", sheet="two") == [{"id": "b"}]
+    with pytest.raises(UnreadableError, match="cannot read the workbook"):
+        read(data[:200], "xlsx")
