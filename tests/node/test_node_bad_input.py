@@ -108,7 +108,7 @@ async def test_an_invite_that_cannot_be_used(tmp_path: Path) -> None:
         ("a.csv", b"id,tilte\nn2,x\n", 1, "'tilte'"),
         ("a.csv", b"id,id\nn2,x\n", 1, "id"),
         ("a.csv", b"", 1, "empty"),
-        ("a.tsv", b"id,title\nn2,x\n", 1, "id,title"),
+        ("a.tsv", b"id:title\nn2:x\n", 1, "id:title"),
         ("a.jsonl", b"{\n", 1, "JSON"),
         ("a.jsonl", b"[1]\n", 1, "object"),
         ("a.jsonl", b'{"id": "n2", "id": "n3"}\n', 1, "id"),
