@@ -94,7 +94,7 @@ if TYPE_CHECKING:
     )
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
-    from meshnode.api.views.table_files import ExportChunk, TableExport
+    from meshnode.api.views.table_files import ExportChunk, ImportOptions, ImportProblem, TableExport, TableImport
     from meshnode.control.attached.app import Attached, attach
     from meshnode.errors import (
         BackupError,
@@ -104,6 +104,7 @@ if TYPE_CHECKING:
         ClosedError,
         ConfigError,
         DamagedError,
+        FileFormatError,
         IdentityError,
         InviteError,
         LockedError,
@@ -189,6 +190,7 @@ __all__ = [
     "EventView",
     "ExportChunk",
     "ExportView",
+    "FileFormatError",
     "FindingView",
     "ForgetReport",
     "FoundMemberView",
@@ -199,6 +201,8 @@ __all__ = [
     "Home",
     "IdentityError",
     "IdentityView",
+    "ImportOptions",
+    "ImportProblem",
     "ImportReport",
     "IntakeView",
     "InterfaceView",
@@ -261,6 +265,7 @@ __all__ = [
     "TableDetails",
     "TableDigest",
     "TableExport",
+    "TableImport",
     "TableView",
     "Transaction",
     "TransportError",
@@ -284,7 +289,7 @@ _MODULES = {
     "errors": (
         "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError IdentityError InviteError "
         "LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError PairingError "
-        "RegistrationError RowError StoreError TransportError UsageError"
+        "FileFormatError RegistrationError RowError StoreError TransportError UsageError"
     ),
     "control.attached.app": "Attached attach",
     "node.blocking_attached": "BlockingAttached",
@@ -295,7 +300,7 @@ _MODULES = {
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",
     "api.views.bundles": "ExportView IntakeView",
-    "api.views.table_files": "ExportChunk TableExport",
+    "api.views.table_files": "ExportChunk ImportOptions ImportProblem TableExport TableImport",
     "node.callbacks": "CallQueue Subscription",
     "features.tables.change": "Change",
     "home.app_home": "app_home",

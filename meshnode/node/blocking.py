@@ -167,6 +167,7 @@ class BlockingNode(BlockingTables[Node]):
     history = blocking(Node.history)
     import_events = blocking_stream(Node.import_events)
     import_rows = blocking(Node.import_rows)
+    import_table = blocking_stream(Node.import_table)
     invite = blocking(Node.invite)
     invited = blocking(Node.invited)
     invites = blocking(Node.invites)

@@ -59,6 +59,7 @@ class BlockingAttached(BlockingTables[Attached]):
     run_query = blocking(Attached.run_query)
     preview_revert = blocking(Attached.preview_revert)
     revert = blocking(Attached.revert)
+    import_table = blocking_stream(Attached.import_table)
 
 
 async def _entered(app: Attached, loop: LoopThread) -> Attached:
