@@ -7,6 +7,7 @@ are listed as pending until the next start.
 from __future__ import annotations
 
 import argparse
+import json
 import shlex
 import sys
 from collections.abc import Mapping
@@ -150,7 +151,7 @@ def _line(each: SettingView) -> dict[str, Any]:
 
 
 def _shown(value: Any) -> Any:
-    return value_text(value) if isinstance(value, list) else value
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, list) else value
 
 
 # --- set, apply
