@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from meshnode.bench.homes import create_founder_home, create_member_homes
+from meshnode.bench.homes import _admit, create_founder_home
 from meshnode.node.local import open_local
 from meshnode.runtime import storage
 
@@ -30,14 +30,16 @@ def clock(monkeypatch):
 class Devices:
     def __init__(self, folder, stack):
         self._folder, self._stack, self._bundles = folder, stack, count()
-        self._founder = None
 
-    async def create(self, *names):
-        self._founder = await create_founder_home(self._folder / names[0])
-        homes = await create_member_homes(self._founder, [self._folder / name for name in names[1:]], "127.0.0.1:1")
-        return [
-            await self._stack.enter_async_context(open_local(home, writing=True)) for home in (self._founder, *homes)
-        ]
+    async def create(self, first, *others):
+        self._first = await self._open(await create_founder_home(self._folder / first))
+        return [self._first, *[await self.admit(name) for name in others]]
+
+    async def admit(self, name):
+        return await self._open(await _admit(self._first, self._folder / name, "127.0.0.1:1"))
+
+    async def _open(self, home):
+        return await self._stack.enter_async_context(open_local(home, writing=True))
 
     async def send(self, source, target):
         file = self._folder / f"{next(self._bundles)}.bundle"

@@ -151,6 +151,36 @@ async def test_a_mistake_after_compaction_and_eviction_can_be_reverted(devices, 
     assert await rows(a) == {"k": {"x": "second", "y": 1}}
 
 
+async def test_a_device_that_joined_through_a_compacted_one_does_not_take_an_edit_for_an_insert(devices, clock):
+    (a,) = await start(devices, clock)
+    await put(a, "k", x="first")
+    then = clock.mark()
+    await put(a, "k", x="second")
+    await a.compact(T)
+    clock.mark()
+    b = await devices.admit("b")
+    await b.add_table(T, {"id": "TEXT"}, {"x": "TEXT", "y": "INTEGER"})
+    await devices.send(a, b)
+    report = await b.revert(T, to_ms=then)
+    assert (report.changed, report.skipped, "joined later" in report.warnings[0]) == (0, 1, True)
+    assert [each.certain for each in (await b.history(T, {"id": "k"})).entries] == [False]
+
+
+async def test_a_voided_write_appears_once_at_its_corrected_time(devices, clock):
+    (a,) = await start(devices, clock)
+    await put(a, "k", x="first")
+    then = clock.mark()
+    await put(a, "other")
+    clock.ms += 86_400_000
+    await put(a, "k", x="ahead")
+    clock.ms -= 86_000_000
+    await a.repair_clock()
+    entries = (await a.history(T, {"id": "k"})).entries
+    assert [(each.action, each.time_ms <= clock.ms) for each in entries] == [("update", True), ("insert", True)]
+    await a.revert(T, {"id": "k"}, to_ms=then)
+    assert (await rows(a))["k"] == {"x": "first"}
+
+
 async def test_revoked_and_forgotten_values_do_not_come_back(devices, clock):
     a, b = await start(devices, clock, "a", "b")
     await put(a, "k", x="good")
