@@ -29,7 +29,6 @@ from meshnode.home.config_toml import (
     parse_config_text,
     parsed_values,
     setting_description,
-    value_text,
 )
 from meshnode.limits import CONFIG_BYTES
 
@@ -67,7 +66,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def _action(actions: Any, name: str, summary: str) -> argparse.ArgumentParser:
     reference = "\n".join(
-        f"  {each.name} = {value_text(each.default)}\n      {setting_description(each.name)}"
+        f"  {each.name} = {json.dumps(each.default)}\n      {setting_description(each.name)}"
         for each in SETTINGS.values()
     )
     parser: argparse.ArgumentParser = actions.add_parser(
