@@ -57,6 +57,15 @@ if TYPE_CHECKING:
     )
     from meshnode.api.views.doctor import DoctorView, FindingView
     from meshnode.api.views.events import EventPage, EventQuery, EventView
+    from meshnode.api.views.history import (
+        CellChange,
+        HistoryEntry,
+        QueryResult,
+        RevertedRow,
+        RevertReport,
+        RowHistory,
+        RowPage,
+    )
     from meshnode.api.views.members import LeaveView, MemberView, RecordView
     from meshnode.api.views.metrics import MetricView, Sample
     from meshnode.api.views.pairing import (
@@ -85,6 +94,7 @@ if TYPE_CHECKING:
     )
     from meshnode.api.views.schema import MismatchView, RemovedTableView
     from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
+    from meshnode.api.views.table_files import ExportChunk, ImportOptions, ImportProblem, TableExport, TableImport
     from meshnode.control.attached.app import Attached, attach
     from meshnode.errors import (
         BackupError,
@@ -94,6 +104,7 @@ if TYPE_CHECKING:
         ClosedError,
         ConfigError,
         DamagedError,
+        FileFormatError,
         IdentityError,
         InviteError,
         LockedError,
@@ -149,6 +160,7 @@ __all__ = [
     "BusyError",
     "CallQueue",
     "CandidateView",
+    "CellChange",
     "CellView",
     "Change",
     "ChangeView",
@@ -176,16 +188,21 @@ __all__ = [
     "EventPage",
     "EventQuery",
     "EventView",
+    "ExportChunk",
     "ExportView",
+    "FileFormatError",
     "FindingView",
     "ForgetReport",
     "FoundMemberView",
     "FrontierView",
     "GroupView",
+    "HistoryEntry",
     "HistoryRequest",
     "Home",
     "IdentityError",
     "IdentityView",
+    "ImportOptions",
+    "ImportProblem",
     "ImportReport",
     "IntakeView",
     "InterfaceView",
@@ -214,6 +231,7 @@ __all__ = [
     "PeerAddressView",
     "PeerView",
     "PolicyView",
+    "QueryResult",
     "Receipt",
     "RecordView",
     "RegistrationError",
@@ -224,9 +242,13 @@ __all__ = [
     "RestoreView",
     "RetentionReport",
     "RetirementPreview",
+    "RevertReport",
+    "RevertedRow",
     "RowChange",
     "RowError",
     "RowExplanation",
+    "RowHistory",
+    "RowPage",
     "RowView",
     "Sample",
     "SettingView",
@@ -242,6 +264,8 @@ __all__ = [
     "TableClass",
     "TableDetails",
     "TableDigest",
+    "TableExport",
+    "TableImport",
     "TableView",
     "Transaction",
     "TransportError",
@@ -265,7 +289,7 @@ _MODULES = {
     "errors": (
         "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError IdentityError InviteError "
         "LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError PairingError "
-        "RegistrationError RowError StoreError TransportError UsageError"
+        "FileFormatError RegistrationError RowError StoreError TransportError UsageError"
     ),
     "control.attached.app": "Attached attach",
     "node.blocking_attached": "BlockingAttached",
@@ -276,6 +300,7 @@ _MODULES = {
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",
     "api.views.bundles": "ExportView IntakeView",
+    "api.views.table_files": "ExportChunk ImportOptions ImportProblem TableExport TableImport",
     "node.callbacks": "CallQueue Subscription",
     "features.tables.change": "Change",
     "home.app_home": "app_home",
@@ -288,6 +313,7 @@ _MODULES = {
     ),
     "api.views.doctor": "DoctorView FindingView",
     "api.views.events": "EventPage EventQuery EventView",
+    "api.views.history": "CellChange HistoryEntry QueryResult RevertReport RevertedRow RowHistory RowPage",
     "home.directory": "Home",
     "features.pairing.invite_join": "join",
     "api.views.clock": "ClockRepair ClockStatus",

@@ -23,6 +23,8 @@ def dispatch(route: Route, node: Operations, request: requests.Arguments) -> Any
             return _pong()
         case "open-dashboard":  # a server that has a dashboard overrides this route
             raise NotFoundError("this node does not serve a dashboard: start it with `meshnode up`")
+        case "stop":  # and so does the server of `meshnode up`
+            raise UsageError("this node runs inside an application: quit that application to stop it")
         case "verify":
             return verify_stream.lines(node, arguments)
     return getattr(node, route.operation.name)(**arguments)
@@ -42,7 +44,7 @@ def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
             arguments["limit"] = max(1, min(arguments["limit"], EVENTS_PER_PAGE))
         case "import-rows" if len(arguments["rows"]) > ROWS_PER_IMPORT:
             raise UsageError(f"one call can import at most {ROWS_PER_IMPORT} rows")
-        case "export-events" | "import-events" | "adopt-file" | "release-file" if _is_relative(arguments["file"]):
+        case _ if _is_relative(arguments.get("file")):
             raise UsageError("`file` must be an absolute path, because the node has its own working directory")
 
 

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from meshnode.features.conflicts.service import ConflictService
     from meshnode.features.definitions.service import DefinitionService
     from meshnode.features.doctor.service import DoctorService
+    from meshnode.features.history.queries import HistoryQueries
+    from meshnode.features.history.service import RevertService
     from meshnode.features.identity.service import IdentityService
     from meshnode.features.integrity.service import IntegrityService
     from meshnode.features.joining.service import JoinService
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
     from meshnode.features.status.discovery_report import DiscoveryService
     from meshnode.features.status.log_queries import LogService
     from meshnode.features.status.service import StatusService
+    from meshnode.features.table_files.export_service import ExportService
+    from meshnode.features.table_files.import_service import ImportService
     from meshnode.features.tables.queries import TableQueries
     from meshnode.features.tables.service import TableService
 
@@ -136,6 +140,18 @@ class Services:
         return BundleService(self._runtime, self.mesh, SOFTWARE, self.definitions.update)
 
     @cached_property
+    def table_export(self) -> ExportService:
+        from meshnode.features.table_files.export_service import ExportService
+
+        return ExportService(self._runtime)
+
+    @cached_property
+    def table_import(self) -> ImportService:
+        from meshnode.features.table_files.import_service import ImportService
+
+        return ImportService(self._runtime, self._node, self.transactions)
+
+    @cached_property
     def conflict_queries(self) -> ConflictQueries:
         from meshnode.features.conflicts.conflict_queries import ConflictQueries
 
@@ -146,6 +162,18 @@ class Services:
         from meshnode.features.conflicts.service import ConflictService
 
         return ConflictService(self._runtime, self.adoption)
+
+    @cached_property
+    def history_queries(self) -> HistoryQueries:
+        from meshnode.features.history.queries import HistoryQueries
+
+        return HistoryQueries(self._runtime)
+
+    @cached_property
+    def reverts(self) -> RevertService:
+        from meshnode.features.history.service import RevertService
+
+        return RevertService(self._runtime, self.transactions)
 
     @cached_property
     def member_queries(self) -> MemberQueries:

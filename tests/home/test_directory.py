@@ -127,6 +127,12 @@ def test_settings_are_read_and_written(home: Home) -> None:
     assert Home(home.path).config == config
 
 
+def test_a_new_device_keeps_its_name_if_the_config_file_came_first(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_text("# mine\nport = 1\n")
+    Home(tmp_path).write_config(Config(name="laptop", port=2))
+    assert Home(tmp_path).config == Config(name="laptop", port=1)
+
+
 @pytest.mark.parametrize(
     ("text", "says"),
     [
@@ -186,7 +192,7 @@ def test_any_name_round_trips_through_the_file(name: str) -> None:
         ("replicate_raw_ingress", True, "replicate_raw_ingress = true"),
         ("replay_budget_days", 30, "replay_budget_days = 30"),
         ("announce_on_untrusted_wifi", False, "announce_on_untrusted_wifi = false"),
-        ("trusted_ssids", [' a"b\\\n', "é" * 16], 'trusted_ssids = [" a\\"b\\\\\\U0000000a", "éééééééééééééééé"]'),
+        ("trusted_ssids", [' a"b\\\n', "é" * 16], 'trusted_ssids = [" a\\"b\\\\\\n", "éééééééééééééééé"]'),
     ],
 )
 def test_a_policy_is_changed_in_the_file_and_nothing_else_is(

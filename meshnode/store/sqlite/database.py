@@ -26,6 +26,8 @@ CHECKPOINT_PAGES = 4000  # at SQLite's default of 1000, every full batch would t
 WAL_KEPT_BYTES = 16 * 1024 * 1024  # a WAL that grew during a long read is truncated to this after a checkpoint
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
+_PROGRESS_STEPS = 1000  # SQLite VM steps between calls of a progress handler
+
 
 def no_fault(_point: str) -> None:
     """Inject no faults. This is the production hook."""
@@ -91,6 +93,24 @@ class Tx:
                 self._connection.create_function(name, -1, function)
             for name, compare in collations.items():
                 self._connection.create_collation(name, compare)
+
+    @contextmanager
+    def interrupting(self, should_stop: Callable[[], bool]) -> Iterator[None]:
+        """Abort the enclosed statements once `should_stop` returns true."""
+        self._connection.set_progress_handler(should_stop, _PROGRESS_STEPS)
+        try:
+            yield
+        finally:
+            self._connection.set_progress_handler(None, 0)
+
+    @contextmanager
+    def authorizer(self, allow: Callable[..., int]) -> Iterator[None]:
+        """Let SQLite's authorizer callback decide which of the enclosed statements may run."""
+        self._connection.set_authorizer(allow)
+        try:
+            yield
+        finally:
+            self._connection.set_authorizer(None)
 
     @property
     def active(self) -> bool:

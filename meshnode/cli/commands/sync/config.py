@@ -7,6 +7,7 @@ are listed as pending until the next start.
 from __future__ import annotations
 
 import argparse
+import json
 import shlex
 import sys
 from collections.abc import Mapping
@@ -22,12 +23,12 @@ from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
 from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
+from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
     find_config_errors,
     parse_config_text,
     parsed_values,
     setting_description,
-    value_text,
 )
 from meshnode.limits import CONFIG_BYTES
 
@@ -65,7 +66,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def _action(actions: Any, name: str, summary: str) -> argparse.ArgumentParser:
     reference = "\n".join(
-        f"  {each.name} = {value_text(each.default)}\n      {setting_description(each.name)}"
+        f"  {each.name} = {json.dumps(each.default)}\n      {setting_description(each.name)}"
         for each in SETTINGS.values()
     )
     parser: argparse.ArgumentParser = actions.add_parser(
@@ -149,7 +150,7 @@ def _line(each: SettingView) -> dict[str, Any]:
 
 
 def _shown(value: Any) -> Any:
-    return value_text(value) if isinstance(value, list) else value
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, list) else value
 
 
 # --- set, apply
@@ -237,7 +238,7 @@ def _text(file: str) -> tuple[str, str]:
                 data = opened.read(CONFIG_BYTES + 1)
         if len(data) > CONFIG_BYTES:
             raise ConfigError(f"{file} is too large for a config file: the limit is {CONFIG_BYTES} bytes")
-        return data.decode(), "standard input" if file == "-" else file
+        return decode_config(data), "standard input" if file == "-" else file
     except OSError as error:
         raise unreadable_file(file, error) from error
     except ValueError as error:
