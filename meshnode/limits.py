@@ -24,6 +24,16 @@ NAME_BYTES = 128  # a schema, table or column name, in UTF-8
 KEY_COLUMNS = 16  # columns of a row key
 PAYLOAD_COLUMNS = 256  # columns of a payload
 
+# --- Large values and attachments (profile §22).
+BLOB_CHUNK_BYTES = 1 * MIB  # the unit in which content is hashed, stored and sent; part of every blob's address
+VALUE_BYTES = 256 * MIB  # one TEXT or BLOB value; SQLite and Python hold it in memory whole
+ATTACHMENT_BYTES = 16 * 1024 * MIB  # one attachment; the digests of its chunks must fit in a frame
+ATTACHMENT_NAME_BYTES = 255  # its file name, in UTF-8
+UNUSED_ATTACHMENT_MS = 24 * 3_600_000  # how long a new attachment is kept before a row refers to it
+BLOBS_PER_QUESTION = 1024  # blobs that a peer may ask about at once; each costs a lookup
+CHUNKS_PER_REQUEST = 64  # chunks that a peer may request at once
+FREE_DISK_BYTES = 64 * MIB  # disk space that blobs never use, so that rows can still be written
+
 # --- Clock.
 EARLIEST_PLAUSIBLE_MS = 1_767_225_600_000  # 2026-01-01; an earlier wall clock predates this software
 SKEW_MS = 300_000  # how far a peer's clock may be ahead; future-dated writes would always win (SSP/1 §5.1)

@@ -27,9 +27,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
-from meshnode.model.event import Scalar
+from meshnode.model.event import Cell
 
-Acceptance: TypeAlias = Callable[[Scalar], int]
+Acceptance: TypeAlias = Callable[[Cell], int]
 """Maps a value to a bitmask of the column types that accept it."""
 
 
@@ -44,7 +44,7 @@ class CoveringSet:
         self._deleted = False
         self._upserted = False
 
-    def needs(self, columns: Mapping[str, Scalar] | None) -> bool:
+    def needs(self, columns: Mapping[str, Cell] | None) -> bool:
         """Return whether the next lower event must be kept. `columns` is None for a delete."""
         if self._deleted:
             return False

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from meshnode.model.event import Scalar
+from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 
 _LOWEST: Final = b""
@@ -103,12 +103,12 @@ class RowFold:
         self.existed = self._upsert_before is not None
         self.tombstone_before = self.state.tombstone
         self.tombstone_moved = False
-        self.values: dict[str, Scalar] = {}
+        self.values: dict[str, Cell] = {}
         """The winning values from the folded events, by column."""
         self.cleared: set[str] = set()
         """The columns that a folded delete cleared."""
 
-    def upsert(self, rank: Rank, columns: Mapping[str, Scalar]) -> None:
+    def upsert(self, rank: Rank, columns: Mapping[str, Cell]) -> None:
         """Apply each column whose current rank is lower. The table must accept all of `columns`."""
         state = self.state
         if state.tombstone is not None and rank <= state.tombstone:

@@ -12,7 +12,8 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.model.event import Scalar
+from meshnode.model.blobs import LargeValue
+from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 
 ID_BYTES: Final = 16
@@ -21,7 +22,7 @@ EVENT_ID_OF_RANK: Final = slice(32, 64)
 
 _DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
-WrittenValue: TypeAlias = "Scalar | dict[str, Scalar]"
+WrittenValue: TypeAlias = "Cell | dict[str, Cell]"
 """A cell's value. In a write/delete conflict, the written columns, or None for the delete."""
 
 
@@ -57,6 +58,11 @@ class Side:
         return not self.kept or self.value is not None
 
     @property
+    def has_large_value(self) -> bool:
+        """Whether the value is, or contains, a reference that has not been loaded."""
+        return LargeValue in map(type, self.value.values() if isinstance(self.value, dict) else [self.value])
+
+    @property
     def site(self) -> bytes:
         """The author's site id."""
         return self.rank[SITE_OF_RANK]
@@ -75,6 +81,10 @@ def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, o
 
 def same_value(one: Any, other: Any) -> bool:
     """Compare values by their encoding, so `true`, 1 and 1.0 all differ, as do 0.0 and -0.0 (profile §2)."""
+    if type(one) is LargeValue or type(other) is LargeValue:
+        return bool(one.stands_for(other) if type(one) is LargeValue else other.stands_for(one))
     if type(one) is not type(other):
         return False
+    if type(one) is dict:
+        return one.keys() == other.keys() and all(same_value(value, other[name]) for name, value in one.items())
     return bool(one == other) if type(one) in _DIRECTLY_COMPARABLE else cbor.encode(one) == cbor.encode(other)

@@ -5,14 +5,23 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
 
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CodecError, EnvelopeError, MalformedError, UsageError
-from meshnode.limits import EVENT_BYTES, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
+from meshnode.limits import EVENT_BYTES, KEY_COLUMNS, KIB, NAME_BYTES, PAYLOAD_COLUMNS, VALUE_BYTES
+from meshnode.model.blobs import (
+    REFERENCE_SUFFIX,
+    Attachment,
+    LargeValue,
+    content_of,
+    decode_references_untrusted,
+    encode_references,
+    reference_in,
+)
 from meshnode.model.hlc import U64_MAX, Hlc, Rank, rank_bytes
 from meshnode.model.site import SiteKey
 
@@ -21,6 +30,7 @@ UPSERT: Final = "upsert"
 DELETE: Final = "delete"
 
 Scalar: TypeAlias = "bool | int | float | str | bytes | None"
+Cell: TypeAlias = "Scalar | LargeValue"
 KeyValue: TypeAlias = "int | str | bytes"
 
 # The payload's fields in deterministic CBOR order.
@@ -38,9 +48,13 @@ _ROW_KEY: Final = cbor.encode(_FIELDS[1])
 _NULL: Final = cbor.encode(None)
 _PLAIN: Final = frozenset({str, type(None), bool, bytes})
 _TEXT: Final = frozenset({str})
+_SIZED: Final = frozenset({str, bytes})
+_NO_COLUMNS: Final[tuple[str, ...]] = ()
 _LAYOUT_CACHE_SIZE: Final = 128  # at most 100 KiB each, so a peer that invents names cannot exhaust memory
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
+_REFERENCE_BYTES: Final = REFERENCE_SUFFIX.encode()
+_SMALLEST_MOVED: Final = 2 * KIB  # 256 values below this size leave half an event for the key
 _RESERVED_STARTS: Final = (b"sqlite_", b"meshnode_")
 
 
@@ -54,8 +68,13 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     table: str
     key: dict[str, KeyValue] | None  # None or empty: dropped as `empty-key` (SSP/1 §13.6)
     key_bytes: bytes  # deterministic CBOR of the row key
-    columns: dict[str, Scalar] | None  # None deletes the row
+    columns: dict[str, Cell] | None  # None deletes the row
     hlc: Hlc
+    referring: tuple[str, ...] = ()  # the columns that refer to a blob (profile §22)
+
+    def references(self) -> dict[str, LargeValue | Attachment]:
+        """Return the large values and attachments that the event writes, by column."""
+        return {name: found for name in self.referring if (found := reference_in((self.columns or {})[name]))}
 
     @property
     def rank(self) -> Rank:
@@ -102,8 +121,10 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
             raise MalformedError("the payload is not deterministic CBOR")
     except CodecError as error:
         raise MalformedError(str(error)) from None
-    hlc = Hlc(physical, logical)
-    return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc)
+    hlc, referring = Hlc(physical, logical), _NO_COLUMNS
+    if columns and _REFERENCE_BYTES in envelope.payload:
+        columns, referring = decode_references_untrusted(columns)
+    return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc, referring)
 
 
 def key_bytes_untrusted(data: bytes) -> bytes:
@@ -161,21 +182,65 @@ def author_event(
     schema: str,
     table: str,
     row_key: Mapping[str, KeyValue] | None,
-    columns: Mapping[str, Scalar] | None,
+    columns: Mapping[str, Cell] | None,
+    hlc: Hlc,
+    store: Callable[[str | bytes], LargeValue] | None = None,
+) -> Event:
+    """Sign an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile.
+
+    If the event would be too large, its largest values are replaced by the references that `store` returns.
+    """
+    movable = _movable(columns) if columns and store else []
+    while True:
+        if sum(size for size, _ in movable) <= EVENT_BYTES:
+            event = _sign(key, mesh_id, schema, table, row_key, columns, hlc)
+            if len(event.data) <= EVENT_BYTES:
+                return event
+            if not movable:
+                raise UsageError(f"this write needs an event of {len(event.data)} bytes; the limit is {EVENT_BYTES}")
+        assert columns
+        assert store
+        name = movable.pop()[1]
+        columns = {**columns, name: store(cast("str | bytes", columns[name]))}
+
+
+def _movable(columns: Mapping[str, Any]) -> list[tuple[int, str]]:
+    """Return the size and column of each value that may move to a blob, smallest first."""
+    sizes = [
+        (len(content_of(value)), name)
+        for name, value in columns.items()
+        if type(value) in _SIZED and len(value) >= _SMALLEST_MOVED
+    ]
+    for size, name in sizes:
+        if size > VALUE_BYTES:
+            raise UsageError(
+                f"column {name!r}: a value of {size} bytes exceeds the limit of {VALUE_BYTES}; use an attachment"
+            )
+    return sorted(sizes)
+
+
+def _sign(
+    key: SiteKey,
+    mesh_id: bytes,
+    schema: str,
+    table: str,
+    row_key: Mapping[str, KeyValue] | None,
+    columns: Mapping[str, Cell] | None,
     hlc: Hlc,
 ) -> Event:
-    """Sign an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile."""
     try:
         ordered_key = None if row_key is None else _ordered(row_key)
         ordered = None if columns is None else _ordered(columns)
+        if ordered and any(map(reference_in, ordered.values())):
+            ordered = _ordered(encode_references(ordered))
         key_bytes = _encode_key(ordered_key)
         payload = _encode(schema, table, key_bytes, ordered, *hlc)
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
-    data = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)
-    if len(data) > EVENT_BYTES:
-        raise UsageError(f"this write needs an event of {len(data)} bytes; the limit is {EVENT_BYTES}")
-    return Event(key.site, blake3_256(data), data, schema, table, ordered_key, key_bytes, ordered, hlc)
+    data, referring = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign), _NO_COLUMNS
+    if ordered and _REFERENCE_BYTES in payload:
+        ordered, referring = decode_references_untrusted(ordered)
+    return Event(key.site, blake3_256(data), data, schema, table, ordered_key, key_bytes, ordered, hlc, referring)
 
 
 def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:

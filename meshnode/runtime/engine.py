@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from meshnode.codec import cbor
-from meshnode.engine.apply import withheld_retry
+from meshnode.engine.apply import content_retry, withheld_retry
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
@@ -121,15 +121,17 @@ class Engine:
         return destination
 
     def follow_schema(self) -> bool:
-        """Run one step of updating rows after a membership or schema change (SSP/1 §13.6).
+        """Run one step of updating rows after a membership or schema change (SSP/1 §13.6), or new content.
 
         Returns whether more may remain.
         """
         context = self.context
         more = context.transact(lambda tx: purge.step(context, tx) or schema_changes.step(context, tx))
-        if more or not context.pending.untried_rows:
-            return more
-        return context.transact(lambda tx: withheld_retry.step(context, tx))
+        if not more and context.pending.untried_rows:
+            more = context.transact(lambda tx: withheld_retry.step(context, tx))
+        if not more and context.pending.waiting_rows:
+            more = context.transact(lambda tx: content_retry.step(context, tx))
+        return more
 
     def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
         """Return every registered table with its definition, which is None if the table is unusable."""
@@ -158,4 +160,5 @@ class Engine:
 
 def _begin(context: Context, tx: Tx) -> None:
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
+    content_retry.index_old_events(context, tx)
     registry.refresh(context, tx)

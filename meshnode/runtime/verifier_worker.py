@@ -12,6 +12,7 @@ from typing import Any, BinaryIO, Final, TypeAlias
 
 import msgspec
 
+from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.event import Event, open_events_untrusted
 from meshnode.model.hlc import Hlc
 from meshnode.util.gc_tuning import tune_gc
@@ -19,11 +20,11 @@ from meshnode.util.gc_tuning import tune_gc
 HEAD_BYTES: Final = 4  # big-endian length prefix of each message
 _NICENESS: Final = 5  # gives the event loop and the writer priority
 
-_Content: TypeAlias = tuple[str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc]
+_Content: TypeAlias = tuple[str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc, tuple[str, ...]]
 _Opened: TypeAlias = tuple[bytes, bytes, _Content]
 """The fields of an `Event` without its raw bytes, which the node already has."""
 
-_decode_answer = msgspec.msgpack.Decoder(list[_Opened | None]).decode
+_decode_answer = msgspec.msgpack.Decoder(list[_Opened | None], ext_hook=from_extension).decode
 
 
 class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -36,7 +37,7 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 def encode(message: VerifyRequest | list[_Opened | None]) -> bytes:
     """Encode a request or response with its length prefix."""
-    body = msgspec.msgpack.encode(message)
+    body = msgspec.msgpack.encode(message, enc_hook=to_extension)
     return len(body).to_bytes(HEAD_BYTES) + body
 
 
@@ -49,7 +50,8 @@ def decode_results(request: VerifyRequest, answer: bytes) -> list[Event | None]:
 
 
 def _fields_of(event: Event) -> _Opened:
-    return event.site, event.event_id, (event.schema, event.table, event.key, event.key_bytes, event.columns, event.hlc)
+    content = (event.schema, event.table, event.key, event.key_bytes, event.columns, event.hlc, event.referring)
+    return event.site, event.event_id, content
 
 
 def serve(requests: BinaryIO, answers: BinaryIO) -> None:

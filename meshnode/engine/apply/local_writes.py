@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain, islice, pairwise
+from typing import TypeAlias
 
 import msgspec
 
@@ -14,19 +16,24 @@ from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
+from meshnode.model.blobs import LargeValue
 from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
-from meshnode.model.event import Event, KeyValue, Scalar, author_event
+from meshnode.model.event import Cell, Event, KeyValue, author_event
 from meshnode.model.formatting import key_text, quoted
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.tokens import is_internal
 from meshnode.model.verdict import Verdict
+from meshnode.store.blobs import content, large_values
+from meshnode.store.blobs import settings as blob_settings
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.token_keys import birth_token, complete_key
+
+Store: TypeAlias = Callable[[str | bytes], LargeValue]
 
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
@@ -37,7 +44,7 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     schema: str
     table: str
     key: Mapping[str, KeyValue]
-    columns: Mapping[str, Scalar] | None
+    columns: Mapping[str, Cell] | None
     missing_ok: bool = False  # for a delete: the row need not exist
 
 
@@ -58,11 +65,14 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
-    now_ms = context.env.wall_ms()
+    now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
     if changeset:
-        events = list(_author_changeset(context, key, ((now_ms, change) for change in changes)))
+        events = list(_author_changeset(context, key, ((now_ms, change) for change in changes), store))
     else:
-        events = [_author(context, key, change, context.tick(now_ms)) for change in changes]
+        events = [_author(context, key, change, context.tick(now_ms), store) for change in changes]
+    for event in events:
+        if event.referring:
+            _check_references(tx, event)
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations, events)
     batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None)
@@ -106,7 +116,8 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
     The changes are consumed a batch at a time, so there may be more than fit in memory.
     """
     assert context.key is not None
-    events, count = _author_changeset(context, context.key, changes), 0
+    # The application has committed these values, so the quota cannot refuse them.
+    events, count = _author_changeset(context, context.key, changes, partial(large_values.store, tx)), 0
     while page := list(islice(events, BATCH_EVENTS)):
         batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None, captured=True)
         judgements = batch.run([VerifiedEvent(event, context.generation) for event in page])
@@ -117,20 +128,22 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
     return count
 
 
-def _author_changeset(context: Context, key: SiteKey, changes: Iterable[tuple[int, LocalChange]]) -> Iterator[Event]:
+def _author_changeset(
+    context: Context, key: SiteKey, changes: Iterable[tuple[int, LocalChange]], store: Store
+) -> Iterator[Event]:
     clock: ChangesetClock | None = None
     for change, following in pairwise(chain(changes, [None])):
         assert change is not None
         at_ms = change[0]
         if clock is None and following is None:
-            yield _author(context, key, change[1], context.tick(at_ms))
+            yield _author(context, key, change[1], context.tick(at_ms), store)
             return
         nonce = context.next_position + context.counters.stride.step
         clock = clock or ChangesetClock(key.site, context.next_hlc(at_ms), nonce)
         last = following is None or clock.issued == MAX_EVENTS - 1
         hlc = clock.next(at_ms, last=last)
         context.clock = clock.end
-        yield _author(context, key, change[1], hlc)
+        yield _author(context, key, change[1], hlc, store)
         if last:
             clock = None
 
@@ -148,7 +161,7 @@ def _with_tokens(
     ]
 
 
-def _author(context: Context, key: SiteKey, change: LocalChange, hlc: Hlc) -> Event:
+def _author(context: Context, key: SiteKey, change: LocalChange, hlc: Hlc, store: Store) -> Event:
     return author_event(
         key,
         context.mesh_id,
@@ -157,7 +170,23 @@ def _author(context: Context, key: SiteKey, change: LocalChange, hlc: Hlc) -> Ev
         row_key=change.key,
         columns=change.columns,
         hlc=hlc,
+        store=store,
     )
+
+
+def _store_within_quota(tx: Tx, value: str | bytes) -> LargeValue:
+    return large_values.store(tx, value, admit=partial(blob_settings.check_quota, tx))
+
+
+def _check_references(tx: Tx, event: Event) -> None:
+    """Raise NotFoundError for a large value without content, or an attachment that this device has not heard of."""
+    for name, each in event.references().items():
+        found = content.find(tx, each.blob)
+        if found is None or (found.missing and isinstance(each, LargeValue)):
+            raise NotFoundError(
+                f"column {quoted(name)} of table {event.table!r} refers to content that this device does not have: "
+                "add the file or write the value again"
+            )
 
 
 def _check(change: LocalChange, destination: ReplicatedTable) -> None:

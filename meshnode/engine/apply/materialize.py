@@ -10,15 +10,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
+from meshnode.engine.apply.content_gate import Ranked, admit
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.conflicts.row_detection import Applied
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.event import Event, Scalar
+from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.tokens import without_internal
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, notices
 from meshnode.store.log import held as waiting
 from meshnode.store.log.changes import RowChange
@@ -29,7 +31,6 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.previous_values import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 
-Ranked: TypeAlias = list[tuple[Rank, Event]]
 Old: TypeAlias = Mapping[bytes, dict[str, Any]]
 """Previous column values, by encoded row key."""
 
@@ -46,6 +47,7 @@ class Materializer:
         *,
         replay: bool = False,
         states_only: bool = False,
+        local: bool = False,
         detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
@@ -53,6 +55,8 @@ class Materializer:
         self._detector = detector
         self._replay = replay  # a replay: ignored columns have already been counted
         self._states_only = states_only  # the tables already have these values
+        self._local = local  # the events are being written on this device
+        self._has_references = False
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str, bytes]] = Counter()  # by table, column and author
         self._changes: list[changes.ChangeRow] = []
@@ -63,10 +67,18 @@ class Materializer:
         _, _, by_key = self._tables.setdefault(destination.no, (entry, destination, {}))
         for event in events:
             by_key.setdefault(event.key_bytes, []).append((event.rank, event))
+            if event.referring:
+                self._has_references = True
+
+    def add_waiting(self, entry: TableEntry, destination: ReplicatedTable, keys: Iterable[bytes]) -> None:
+        """Queue the events with which these rows have been waiting for large values."""
+        self._tables[destination.no] = (entry, destination, {key: [] for key in keys})
 
     def write(self, now_ms: int) -> None:
         """Write the queued events' rows, row states, changes, conflicts and ignored-column counts."""
         for entry, destination, events in self._tables.values():
+            if self._has_references or waiting_rows.exist(self._tx, destination.no):
+                events = admit(self._context, self._tx, destination, events, local=self._local)
             self._write_table(entry, destination, events)
         changes.append(self._tx, self._changes)
         if self._detector is not None:
@@ -153,7 +165,7 @@ class Materializer:
             fold.upsert(rank, accepted)
         return fold
 
-    def _count_ignored(self, destination: ReplicatedTable, event: Event, accepted: Mapping[str, Scalar]) -> None:
+    def _count_ignored(self, destination: ReplicatedTable, event: Event, accepted: Mapping[str, Cell]) -> None:
         if self._replay:
             return
         for name in event.columns or ():
@@ -200,7 +212,7 @@ class Materializer:
         old: dict[str, Any],
     ) -> None:
         """Queue a change feed entry. It carries no new values if the row is no longer visible."""
-        values: dict[str, Scalar] = {}
+        values: dict[str, Cell] = {}
         cleared: list[str] = []
         partial = False
         if op not in changes.HIDES:
@@ -262,7 +274,7 @@ def _operation(write: RowWrite) -> str | None:
     return changes.UPSERT if fold.changed else None
 
 
-def _values(write: RowWrite, destination: ReplicatedTable) -> dict[str, Scalar]:
+def _values(write: RowWrite, destination: ReplicatedTable) -> dict[str, Cell]:
     """Return the changed columns, or all columns if the row was not in the table."""
     values = write.fold.values
     if not write.recalled and not write.lost:

@@ -15,7 +15,8 @@ import msgspec
 from meshnode.engine.apply.materialize import report_lost_row
 from meshnode.engine.core.context import Context
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.event import Scalar
+from meshnode.model.blobs import LargeValue
+from meshnode.model.event import Cell
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import changes
@@ -47,7 +48,7 @@ class RowUpdate:
     before: RowState | None
     reason: str | None  # why it was withheld
     after: RowState
-    values: dict[str, Scalar] = field(default_factory=dict)
+    values: dict[str, Cell] = field(default_factory=dict)
     partial: bool = False  # possibly without values from below the horizon
 
 
@@ -155,7 +156,7 @@ class Rematerializer:
             return self._fold(each, {}) if shown is not None or each.reason is not None else None
         if each.reason is None and shown is not None and self._agrees(each, shown):
             return None
-        values: dict[str, Scalar] = dict(each.values)
+        values: dict[str, Cell] = dict(each.values)
         lost: dict[str, Rank] = {}
         for name, rank in after.columns.items():
             if name in values or name not in self._table.columns:
@@ -171,7 +172,7 @@ class Rematerializer:
         values.update(lookup_values(self._tx, self._context.sites, lost))
         return self._fold(each, values)
 
-    def _fold(self, each: RowUpdate, values: dict[str, Scalar]) -> RowFold:
+    def _fold(self, each: RowUpdate, values: dict[str, Cell]) -> RowFold:
         fold = RowFold(each.after)
         fold.existed = each.before is not None and each.before.exists
         fold.tombstone_moved = True
@@ -209,7 +210,7 @@ class Rematerializer:
         columns, recalled = self._table.columns, self._recalled(suspects)
         return all(_alike(columns[name], value, shown[name][0]) for name, value in recalled.items())
 
-    def _recalled(self, suspects: Mapping[str, Rank]) -> Mapping[str, Scalar]:
+    def _recalled(self, suspects: Mapping[str, Rank]) -> Mapping[str, Cell]:
         return lookup_values(self._tx, self._context.sites, suspects)
 
     def _is_suspect(self, shown: Shown, name: str) -> bool:
@@ -302,8 +303,10 @@ def _default_sql(text: str) -> str:
     return "'" + word.replace("'", "''") + "'"
 
 
-def _alike(column: Column, value: Scalar, shown: Any) -> bool:
+def _alike(column: Column, value: Cell, shown: Any) -> bool:
     """Return whether storing `value` could yield `shown`. Affinity changes the type, but rarely the text."""
+    if isinstance(value, LargeValue):
+        return value.stands_for(shown)
     if isinstance(value, bool):
         value = int(value)
     if column.affinity is Affinity.BLOB:

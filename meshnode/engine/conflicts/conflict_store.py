@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from meshnode.codec import cbor
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
@@ -278,5 +278,7 @@ def _side(rank: Rank, packed: bytes | None) -> Side:
 
 
 def _packed(side: Side) -> bytes | None:
-    packed = cbor.encode(side.value)
+    if side.has_large_value:
+        return None
+    packed = cbor.encode(cast("cbor.Value", side.value))
     return packed if side.kept and len(packed) <= CONFLICT_VALUE_BYTES else None

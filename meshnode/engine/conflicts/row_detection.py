@@ -20,13 +20,13 @@ from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value
-from meshnode.model.event import Scalar
+from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.value_lookup import lookup_side, lookup_values
 
-Columns: TypeAlias = Mapping[str, Scalar]
+Columns: TypeAlias = Mapping[str, Cell]
 Applied: TypeAlias = Sequence[tuple[Rank, Columns | None]]
 """One row's events in arrival order, each with the columns that the table accepts, or None for a delete."""
 

@@ -27,6 +27,7 @@ from meshnode.engine.core.writer_state import (
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
+from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import policies
 from meshnode.store.log import event_log, notices, pending_purges
 from meshnode.store.log.notices import Notice, NoticeBuffer
@@ -73,6 +74,7 @@ class Context:
         self.on_definitions: Callable[[Context, Tx], None] = lambda _context, _tx: None  # see `features.definitions`
         self.commits = 0
         self.schema_records_added = 0  # from peers; adopted files watch it
+        self.blob_changes = 0  # transactions that changed the blobs to download or to serve
         self.last_change = 0  # the last committed sequence number of the change feed
         self._members = MembershipState(load_membership)
         self._caches: dict[type[Cache], Cache] = {}
@@ -103,6 +105,9 @@ class Context:
                 self._run_joined(tx)
                 stored_notices = self._save(tx)
             self.commits += 1
+            if tx.blobs_touched:
+                self.blob_changes += 1
+                self.pending.waiting_rows = True
             self.last_change = self.counters.next_change - 1
             self._members.commit()
             self.schema.commit()
@@ -178,6 +183,7 @@ class Context:
         self.pending.jobs.clear()
         self.adopted = pending_rows.adopted_tables(tx)
         self.pending.purge = bool(pending_purges.pending(tx))
+        self.pending.waiting_rows = self.pending.waiting_rows or references.exist(tx) or waiting_rows.exist(tx)
         self.counters.load_sequences(tx)
         self.policy = policies.read(tx)
         self.policy_generation = policies.generation(tx)

@@ -157,6 +157,7 @@ class PendingWork:
         self.purge = False  # revoked events remain to be purged
         self.schema_update = False  # rows remain to be updated for a schema change
         self.untried_rows = False  # rows were skipped because their table caused too many rollbacks
+        self.waiting_rows = False  # rows that waited for a large value may be ready
         self.jobs: dict[str, object] = {}  # in-memory progress, discarded on a rollback
         self.barred: Counter[tuple[int, bytes | None]] = Counter()  # rollbacks by table and row (None: all rows)
 
@@ -168,7 +169,7 @@ class PendingWork:
     @property
     def any(self) -> bool:
         """Whether any rows need further transactions."""
-        return self.is_rewriting or self.untried_rows
+        return self.is_rewriting or self.untried_rows or self.waiting_rows
 
     def bar(self, lost: TransactionLostError) -> None:
         """Exclude the row whose trigger rolled back a job, or its whole table after too many rollbacks."""

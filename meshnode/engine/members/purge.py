@@ -23,6 +23,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import (
     clock_ranges,
     event_log,
@@ -171,6 +172,7 @@ class _Purge:
             notices.end(tx, TAKING_BACK, site)
         withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))
         pending_purges.finish(tx)
+        self._context.pending.waiting_rows |= waiting_rows.make_due(tx)
         refetch.after_purge(self._context, tx)
 
     def _release(self, tx: Tx, site: bytes, site_no: int) -> None:

@@ -7,6 +7,7 @@ only on what preceded it in this database, so a restored backup reissues the sam
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from heapq import merge
 
 from meshnode.engine.apply.commit import commit_events
@@ -21,6 +22,7 @@ from meshnode.model.hlc import U64_MAX, ZERO, Hlc, future_limit, redate, tick
 from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import Verdict
+from meshnode.store.blobs import large_values
 from meshnode.store.log import clock_bounds, event_log, future_events
 from meshnode.store.sqlite.database import Tx
 
@@ -73,6 +75,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
             row_key=write.key,
             columns=write.columns,
             hlc=last,
+            store=partial(large_values.store, tx),
         )
 
 

@@ -17,6 +17,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.tokens import is_internal
 from meshnode.model.type_names import is_type_name as is_type_name
 from meshnode.model.verdict import key_mismatch_message
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -89,6 +90,7 @@ def refresh(context: Context, tx: Tx) -> None:
 def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """Apply a table's held events, if their keys resolve, and retry its withheld rows (profile §5, §6)."""
     _release(context, tx, entry, destination)
+    context.pending.waiting_rows |= waiting_rows.make_due(tx)
     withheld = row_states.withheld(tx, destination.no)
     if withheld:
         materializer = Materializer(context, tx)

@@ -17,6 +17,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.visibility import Visibility
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.store.log import event_log
@@ -105,7 +106,8 @@ def _make_valid(
         return [table.change(base.values, None)]
     events = whole_rows.history(workspace.tx, table.no, row[1])
     for end in range(len(events), 0, -1):
-        if not table.checks.problem({**base.own, **(earlier := whole_rows.undeleted(events[:end]))}):
+        earlier = whole_rows.undeleted(events[:end])
+        if LargeValue not in map(type, earlier.values()) and not table.checks.problem({**base.own, **earlier}):
             return write_version(workspace, row, earlier)
     raise UsageError(f"the row has no valid version ({base.problem}): correct it with `meshnode put`")
 

@@ -24,6 +24,7 @@ from meshnode.home.output_file import database_files
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc, hlc_of_rank
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.blobs import large_values
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import SiteNumbers
@@ -141,7 +142,8 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
         for key_bytes, state, withheld in page:
             key = queries.key_of(key_bytes)
             if state.exists and withheld is None and table.resolves(key):
-                values, key_values = lookup_values(tx, sites, state.columns) | key, tuple(key[n] for n in key_names)
+                values = large_values.load_available(tx, lookup_values(tx, sites, state.columns)) | key
+                key_values = tuple(key[name] for name in key_names)
                 if key_values not in unsigned:
                     found = zip(names, source.execute(select, key_values).fetchone() or (), strict=False)
                     values = {name: value for name, value in found if name in state.columns} | values

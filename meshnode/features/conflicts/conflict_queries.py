@@ -26,13 +26,14 @@ from meshnode.model.site import site_text
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
+from meshnode.store.blobs import large_values
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import lookup_side, lookup_values
+from meshnode.store.tables.value_lookup import load_side, lookup_values
 from meshnode.store.tables.whole_rows import WholeRows
 
 _PAGE: Final = 64  # read at a time for one subscriber
@@ -209,7 +210,7 @@ def _load_side(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, budget: 
     """Return the side with its value if that fits the budget, and whether the value was omitted."""
     if not side.kept and budget.exhausted:
         return side, True
-    loaded = lookup_side(tx, sites, side, found.column)
+    loaded = load_side(tx, sites, side, found.column)
     return (loaded, False) if budget.reserve(loaded.value) else (side, True)
 
 
@@ -247,4 +248,4 @@ def visible_side(
     for name, side in (("ours", ours), ("theirs", theirs)):
         if side.kept and column in value and same_value(value[column], side.value):
             return name, None
-    return "neither", value.get(column)
+    return "neither", large_values.load_available(tx, value).get(column)

@@ -20,13 +20,13 @@ from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, Status, same_value
-from meshnode.model.event import Event, Scalar
+from meshnode.model.event import Cell, Event
 from meshnode.model.site import short_text
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.definition import ReplicatedTable
-from meshnode.store.tables.value_lookup import lookup_side, lookup_values
+from meshnode.store.tables.value_lookup import load_side, lookup_values
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +56,12 @@ def preferred_side(context: Context, tx: Tx, conflict_id: bytes, site: bytes) ->
     side = next((each for each in (conflict.ours, conflict.theirs) if each.site == site), None)
     if side is None:
         raise not_a_party(site, conflict.ours.site, conflict.theirs.site)
-    preferred = lookup_side(tx, context.sites, side, conflict.column)
+    preferred = load_side(tx, context.sites, side, conflict.column)
     if not preferred.kept:
-        raise UsageError(f"the value from {short_text(site)} is no longer in the log: write the row directly")
+        raise UsageError(
+            f"the value from {short_text(site)} is no longer in the log, or its content has not arrived: write "
+            "the row directly"
+        )
     return conflict, preferred
 
 
@@ -95,7 +98,7 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     entry = context.tables.numbered(tx, conflict.table_no)
     key: Any = cbor.decode_untrusted(conflict.key_bytes)
     state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
-    wanted: Mapping[str, Scalar] | None
+    wanted: Mapping[str, Cell] | None
     if conflict.column is not None:
         assert not isinstance(preferred.value, dict)
         wanted = {conflict.column: preferred.value}
@@ -130,7 +133,7 @@ def _check_restorable(tx: Tx, conflict: Conflict, preferred: Side, missing: Coll
         )
 
 
-def _undeleted(tx: Tx, entry: TableEntry, table: ReplicatedTable, key: Mapping[str, Any]) -> dict[str, Scalar]:
+def _undeleted(tx: Tx, entry: TableEntry, table: ReplicatedTable, key: Mapping[str, Any]) -> dict[str, Cell]:
     """Return a row's cells as if it had not been deleted. Cells that it still has may have left the log."""
     key_bytes = cbor.encode(dict(key))
     cells = whole_rows.undeleted(whole_rows.history(tx, table.no, key_bytes), table)

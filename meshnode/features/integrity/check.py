@@ -27,6 +27,7 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text, pluralize
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, pending_purges, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -126,14 +127,18 @@ class _Table:
 
     def _pass(self, mine: Callable[[bytes], bool]) -> None:
         evidence: dict[bytes, list[tuple[Rank, Event]]] = {}
+        waiting = waiting_rows.keys(self._tx, self._destination.no)  # their newest events are not merged yet
         for event in self._events():
-            if mine(event.key_bytes):
+            if mine(event.key_bytes) and event.key_bytes not in waiting:
                 evidence.setdefault(event.key_bytes, []).append((event.rank, event))
         stored = self._tx.execute(
             "SELECT key, state, reason FROM meshnode_rows WHERE table_no = ?", (self._destination.no,)
         )
         for key_bytes, packed, reason in stored:
-            if mine(key_bytes):
+            if mine(key_bytes) and key_bytes in waiting:
+                key = queries.key_of(key_bytes)
+                self._shown += self._destination.resolves(key) and self._shadow.find(self._tx, key) is not None
+            elif mine(key_bytes):
                 self._findings.rows += 1
                 self._row(key_bytes, packed, reason, evidence.pop(key_bytes, []))
         for key_bytes, events in evidence.items():
@@ -203,11 +208,12 @@ class _Table:
             elif found is not None:
                 self._row_differs(key_bytes, "the row is deleted in the log but present in the SQL table")
             return
-        unknown = fold.state.columns.keys() - fold.values.keys()
+        values = large_values.load_available(self._tx, fold.values)  # `check_blobs` reports the others
+        unknown = fold.state.columns.keys() - values.keys()
         self._findings.given += len(unknown)
         defaults = self._destination.shows_defaults if fold.state.tombstone is None else ()
         unread = unknown | {name for name in defaults if name not in fold.state.columns}
-        for name, expected, there in self._shadow.compare(fold.values, found):
+        for name, expected, there in self._shadow.compare(values, found):
             if name not in unread and (type(expected) is not type(there) or expected != there):
                 self._row_differs(key_bytes, f"column {name!r} holds {_cut(there)}, the log says {_cut(expected)}")
 

@@ -17,6 +17,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import CorruptStateError, MeshError
 from meshnode.merge.rows import RowState
+from meshnode.model.blobs import LargeValue
 from meshnode.model.event import Event, KeyValue, author_event
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.scope import Scope
@@ -62,6 +63,7 @@ def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
                 row_key=row.key,
                 columns=columns,
                 hlc=hlc_of_rank(rank),
+                store=LargeValue.of,
             )
             if event.rank == rank:
                 return event

@@ -13,7 +13,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.event import Event, Scalar
+from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import key_text
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -35,7 +35,7 @@ def restore_incomplete(context: Context, tx: Tx) -> None:
             Rematerializer(context, tx, entry, table).write(updates)
 
 
-def cells_before_delete(context: Context, tx: Tx, conflicts: Sequence[Conflict]) -> dict[bytes, dict[str, Scalar]]:
+def cells_before_delete(context: Context, tx: Tx, conflicts: Sequence[Conflict]) -> dict[bytes, dict[str, Cell]]:
     """Return the cells of the deleted row, by conflict id, for each conflict between a delete and an edit."""
     cells = {}
     for entry, table in _tables(context, tx):

@@ -6,6 +6,7 @@ The tables keep their values and the change feed gets no entries: only the ranks
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -22,6 +23,7 @@ from meshnode.model.changeset import without_mark
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import ZERO, Hlc, hlc_of_rank, tick
 from meshnode.model.schema_records import SchemaBody
+from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log, held, schema_records, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -89,6 +91,7 @@ def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc) -> Event:
         row_key=key,
         columns=winner.columns,
         hlc=hlc,
+        store=partial(large_values.store, tx),
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
@@ -15,20 +15,28 @@ from meshnode.model.hlc import ZERO
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
 from meshnode.runtime.bootstrap import JoinedMesh, store_admission
+from meshnode.store.blobs import large_values
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.value_lookup import lookup_side
+from meshnode.store.tables.value_lookup import load_side
 
 # The tables and meta keys that describe the old mesh or its log, apart from the streams.
 _MESH_TABLES: Final = (
     *("records", "keyring", "schema_records", "invites", "peers", "addresses", "told", "frontier", "reports"),
     *("log_counts", "log_sums", "log_rows", "log", "removed", "reclaims", "watermarks", "receipts", "repeats"),
-    "changesets",
+    *("changesets", "waiting", "blob_holders"),
 )
-_MESH_KEYS: Final = ("indirect_before_*", "schema_filter_*", "sent_covering_*", "former_horizon_*", meta.REWOUND_AT)
+_MESH_KEYS: Final = (
+    "indirect_before_*",
+    "schema_filter_*",
+    "sent_covering_*",
+    "former_horizon_*",
+    "blob_peer_*",
+    meta.REWOUND_AT,
+)
 
 
 class Reporter(Protocol):
@@ -77,8 +85,9 @@ def _keep_conflict_values(context: Context, tx: Tx) -> None:
     deleted = deleted_rows.cells_before_delete(context, tx, conflicts)
     for conflict in conflicts:
         for column, side in (("our_value", conflict.ours), ("their_value", conflict.theirs)):
-            found = lookup_side(tx, context.sites, side, conflict.column)
-            value = {**deleted.get(conflict.id, {}), **found.value} if isinstance(found.value, dict) else found.value
+            found = load_side(tx, context.sites, side, conflict.column)
+            earlier = large_values.load_available(tx, deleted.get(conflict.id, {}))
+            value: Any = {**earlier, **found.value} if isinstance(found.value, dict) else found.value
             if found.kept:
                 sql = f"UPDATE meshnode_conflicts SET {column} = ? WHERE id = ?"  # noqa: S608  # constant SQL
                 tx.execute(sql, (cbor.encode(value), conflict.id))

@@ -14,7 +14,9 @@ from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.merge.rows import RowState
+from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.hlc import Rank
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -53,7 +55,7 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
         table = _TableWinners(context, tx, entry)
         for key_bytes, events in groupby(history, itemgetter(0)):
             for each in table.of_row(key_bytes, (event[1:] for event in events)):
-                values = (*each[:3], msgspec.msgpack.encode(each.columns), each.log_state)
+                values = (*each[:3], msgspec.msgpack.encode(each.columns, enc_hook=to_extension), each.log_state)
                 tx.execute("INSERT INTO temp.meshnode_winners VALUES (?, ?, ?, ?, ?)", values)
     tx.execute("DROP TABLE temp.meshnode_history")
     return int(tx.execute("SELECT count(*) FROM temp.meshnode_winners").fetchone()[0])
@@ -64,7 +66,7 @@ def pages(tx: Tx) -> Iterator[list[Winner]]:
     page: list[Winner] = []
     size = 0
     for rank, table_no, key, columns, state in tx.execute("SELECT * FROM temp.meshnode_winners ORDER BY rank"):
-        page.append(Winner(rank, table_no, key, msgspec.msgpack.decode(columns), state))
+        page.append(Winner(rank, table_no, key, msgspec.msgpack.decode(columns, ext_hook=from_extension), state))
         size += len(key) + len(columns)
         if len(page) == BATCH_EVENTS or size >= BATCH_BYTES:
             yield page
@@ -111,8 +113,9 @@ class _TableWinners:
         """Yield the winners among a row's events, given from the highest rank down with their log positions."""
         state = row_states.get(self._tx, self._no, key_bytes) or RowState()
         in_state, seen, deleted, first = _ranks_of(state), set[str](), False, True
+        waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)  # their content stays behind in the old mesh
         for rank, position, log_state in events:
-            if deleted and rank not in in_state:
+            if (deleted or rank in waiting) and rank not in in_state:
                 continue
             columns = self._evicted(key_bytes, state, rank) if position is None else self._logged(position)
             if columns is None:

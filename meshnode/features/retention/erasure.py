@@ -1,8 +1,8 @@
 """Erasing a row and all traces of it from this device (NEOTH, content and privacy; profile §6, `forgotten`).
 
-One transaction removes the row, its events, its changes and the frames in flight that carry it, and blanks notices that
-may mention it. Only the event ids (receipts) and a hash of the key remain, so that later events for the row can be
-acknowledged and discarded.
+One transaction removes the row, its events, changes and blobs and the frames in flight that carry it, and blanks
+notices that may mention it. Only the event ids (receipts) and a hash of the key remain, so that later events
+for the row can be acknowledged and discarded.
 
 SQLite leaves deleted data in free space, so the transaction also marks an erasure as due. `erase` rewrites the file,
 empties the WAL and clears the mark. If a crash or a reader prevents that, an `erasure-due` notice is recorded and the
@@ -30,6 +30,7 @@ from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
 from meshnode.model.tokens import is_internal, without_internal
+from meshnode.store.blobs import garbage, waiting_rows
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
@@ -119,6 +120,9 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     adopted_files.request_erasure(tx, destination.no)
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
+    waiting_rows.remove(tx, destination.no, key_bytes)
+    while garbage.collect(tx, context.env.wall_ms()):
+        pass
     if shown:
         # Subscribers learn that a row is gone, but not its key.
         gone = RowChange(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)

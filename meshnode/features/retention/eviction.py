@@ -90,7 +90,8 @@ def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep
     horizon = entry.horizon  # a later horizon gets its own sweep
 
     def choose(event: Event, row: Row) -> bool:
-        keeps = row.needed and (row.withheld or not everything)
+        # A blob is kept, and served to peers, only while an event refers to it.
+        keeps = row.needed and (row.withheld or not everything or bool(event.referring))
         return event.hlc < min(horizon, entry.horizon) and not keeps
 
     assert entry.no is not None

@@ -20,27 +20,32 @@ from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, SCHEMA_POLL_S
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
-from meshnode.runtime.storage import Storage
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.blobs import garbage
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
 RETRY_S = 5.0
+COLLECT_S = 60.0  # time between looks for blobs that a purge or an abandoned attachment left
 
 
 async def run_maintenance(storage: Storage) -> None:
-    """Finish interrupted erasures and evictions, then keep retrying due erasures until cancelled.
+    """Finish interrupted erasures and evictions, then retry due erasures and collect blobs until cancelled.
 
     The periodic read also lets an idle node notice the application's schema changes.
     """
     loop = asyncio.get_running_loop()
     await finish_erasure(storage)
     await finish_evictions(storage)
-    retry_at = loop.time()
+    retry_at = collect_at = loop.time()
     while True:
         await asyncio.sleep(SCHEMA_POLL_S)
         try:
             due = await storage.read(erasure_due)
+            if loop.time() >= collect_at:
+                collect_at = loop.time() + COLLECT_S
+                await collect_blobs(storage)
         except MeshError as error:
             _log_deferred("reading the database", error)
             continue
@@ -128,6 +133,7 @@ async def _compact_table(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsho
 async def _shrink(
     storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
 ) -> RetentionReport:
+    await collect_blobs(storage)
     removed, encrypted = sum(each.bytes for each in sweeps), storage.file.key is not None
     warnings = await storage.write(
         lambda engine: disk_space.shrink(engine.context, names, removed, encrypted=encrypted)
@@ -140,6 +146,13 @@ async def _shrink(
         freed_bytes=max(size_before - size, 0),
         warnings=warnings,
     )
+
+
+async def collect_blobs(storage: Storage) -> None:
+    """Remove the blobs that no retained event refers to, in small transactions."""
+    if await storage.read(lambda tx: garbage.exists(tx, wall_ms())):
+        while await storage.transact(lambda context, tx: garbage.collect(tx, context.env.wall_ms())):
+            pass
 
 
 async def _reclaim(storage: Storage, schema: str, name: str, sweep: Sweep) -> None:

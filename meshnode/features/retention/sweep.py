@@ -19,6 +19,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, hlc_of_rank
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
@@ -109,6 +110,7 @@ class Sweep:
         limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
         filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
+        waiting = waiting_rows.keys(tx, self._table_no)
         for place in places:
             data = event_log.read_at(tx, place.position)
             if place.row != self._place.row:
@@ -123,6 +125,8 @@ class Sweep:
             if event.hlc > limit or key == self._doubtful:
                 self._doubtful = key
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
+            if key in waiting:
+                continue  # its newest events are not merged yet, so the row still shows older ones
             if key not in withheld:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 withheld = {key: reason is not None}

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from meshnode.limits import CHANGES_KEPT
+from meshnode.model.blobs import from_extension, to_extension
 from meshnode.store.sqlite import bulk
 from meshnode.store.sqlite.database import Tx
 
@@ -39,7 +40,7 @@ class RowChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     op: str
     key_bytes: bytes  # deterministic CBOR of the row key
-    values: dict[str, Any]  # written columns, including nulls
+    values: dict[str, Any]  # written columns, including nulls; large values are stored as references
     cleared: list[str]  # columns that a delete cleared
     site: bytes
     physical: int
@@ -55,8 +56,8 @@ class RowChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.op not in HIDES and not self.gone
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(RowChange).decode
+_encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
+_decode = msgspec.msgpack.Decoder(RowChange, ext_hook=from_extension).decode
 
 
 def row(seq: int, table_no: int, change: RowChange) -> ChangeRow:

@@ -7,8 +7,10 @@ from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.model.blobs import REFERENCE_SUFFIX
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import LAST, ZERO, Hlc
+from meshnode.store.blobs import references
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
@@ -64,6 +66,21 @@ def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     bulk.insert(tx, "INSERT INTO meshnode_log", [_row(*each) for each in events])
     event_counts.add(tx, [each[:3] for each in events])
     row_hashes.add(tx, [row_hashes.entry(at, table_no, event.key_bytes) for at, _, table_no, _, event in events])
+    for position, _, table_no, _, event in events:
+        if event.referring:
+            references.add(tx, position, table_no, event)
+
+
+def with_references(tx: Tx) -> Iterator[tuple[int, int, int, Event]]:
+    """Scan the log, and yield the position, table, state and event of each readable event that refers to a blob."""
+    sql = "SELECT position, table_no, state, CAST(event AS BLOB) FROM meshnode_log WHERE instr(event, ?)"
+    for position, table_no, state, data in tx.execute(sql, (REFERENCE_SUFFIX.encode(),)):
+        try:
+            event = parse(data)
+        except EnvelopeError:
+            continue  # `check` reports damaged events
+        if event.referring:
+            yield position, table_no, state, event
 
 
 def of_row(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, Event]]:

@@ -585,4 +585,70 @@ INSERT INTO meshnode_history_gaps
     WHERE horizon > 0;
 """
 
-MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7, _FORMAT_8, _FORMAT_9)
+_FORMAT_10 = """
+CREATE TABLE meshnode_blobs (         -- large values and attachments, stored or missing (store/blobs/content.py)
+    no INTEGER PRIMARY KEY,
+    hash BLOB,                        -- null while the blob is being added or removed
+    size INTEGER NOT NULL,
+    missing INTEGER NOT NULL,         -- chunks that are not stored
+    problem TEXT NOT NULL DEFAULT '', -- why they are not arriving
+    requested INTEGER NOT NULL DEFAULT 0, -- 1: download it even if its table's attachments are on demand
+    kept_until_ms INTEGER NOT NULL DEFAULT 0, -- keep it until then even if no event refers to it
+    UNIQUE (hash, size)
+);
+CREATE INDEX meshnode_blobs_missing ON meshnode_blobs (no) WHERE missing;
+
+CREATE TABLE meshnode_blob_chunks (
+    blob_no INTEGER NOT NULL,
+    no INTEGER NOT NULL,
+    digest BLOB NOT NULL,
+    data BLOB,                        -- null until the chunk arrives
+    UNIQUE (blob_no, no)
+);
+
+CREATE TABLE meshnode_blob_refs (     -- the logged events that refer to each blob (references.py)
+    position INTEGER NOT NULL,
+    blob_no INTEGER NOT NULL,
+    attachment INTEGER NOT NULL,      -- 0: a large value
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    PRIMARY KEY (position, blob_no, attachment)
+) WITHOUT ROWID;
+CREATE INDEX meshnode_blob_refs_blob ON meshnode_blob_refs (blob_no);
+CREATE INDEX meshnode_blob_refs_row ON meshnode_blob_refs (table_no, key);
+CREATE TRIGGER meshnode_log_dereferenced AFTER DELETE ON meshnode_log BEGIN
+    DELETE FROM meshnode_blob_refs WHERE position = old.position; END;
+
+CREATE TABLE meshnode_blob_holders (  -- the blobs that each peer has, or does not want (holders.py)
+    blob_no INTEGER NOT NULL,
+    site_no INTEGER NOT NULL,
+    PRIMARY KEY (blob_no, site_no)
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_waiting (       -- events that are merged once a large value arrives (waiting_rows.py)
+    seq INTEGER PRIMARY KEY,
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    rank BLOB NOT NULL,
+    blob_no INTEGER,                  -- one of the blobs that the row needs; null: the row is due to be looked at
+    UNIQUE (table_no, key, rank)
+);
+CREATE INDEX meshnode_waiting_blob ON meshnode_waiting (blob_no);
+
+-- Earlier formats logged references without knowing them. The engine indexes them (content_retry.py).
+INSERT INTO meshnode_meta (name, value)
+    SELECT 'unindexed_blobs', 1 FROM meshnode_log WHERE instr(event, CAST(':meshnode-blob' AS BLOB)) LIMIT 1;
+"""
+
+MIGRATIONS: Final = (
+    _FORMAT_1,
+    _FORMAT_2,
+    _FORMAT_3,
+    _FORMAT_4,
+    _FORMAT_5,
+    _FORMAT_6,
+    _FORMAT_7,
+    _FORMAT_8,
+    _FORMAT_9,
+    _FORMAT_10,
+)

@@ -10,7 +10,8 @@ import re
 from enum import StrEnum
 from typing import Final
 
-from meshnode.model.event import KeyValue, Scalar
+from meshnode.model.blobs import LargeValue
+from meshnode.model.event import Cell, KeyValue
 
 
 class Affinity(StrEnum):
@@ -71,10 +72,12 @@ def key_survives(value: KeyValue, affinity: Affinity, *, strict: str | None, row
     return strict is None and not reads_as_number(str(value).partition("\0")[0])
 
 
-def strict_accepts(value: Scalar, strict: str) -> bool:
+def strict_accepts(value: Cell, strict: str) -> bool:
     """Return whether a column of this STRICT type accepts the value after affinity conversion."""
     if value is None or strict == "ANY":
         return True
+    if isinstance(value, LargeValue):
+        return strict == ("TEXT" if value.is_text else "BLOB")
     if isinstance(value, bytes):
         return strict == "BLOB"
     if strict == "TEXT":
@@ -88,7 +91,7 @@ def strict_accepts(value: Scalar, strict: str) -> bool:
     return strict == "REAL" or isinstance(value, int) or _is_integral(value)
 
 
-def acceptance(value: Scalar) -> int:
+def acceptance(value: Cell) -> int:
     """Return a bitmask of the STRICT types that accept the value. Ordinary and ANY columns accept everything."""
     return sum(1 << at for at, strict in enumerate(_STRICT_TYPES) if strict_accepts(value, strict))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from meshnode.model.event import KeyValue, Scalar
+from meshnode.model.event import Cell, KeyValue
 from meshnode.store.tables.affinity import Affinity, key_survives, strict_accepts
 from meshnode.store.tables.renames import with_current_names
 
@@ -58,12 +58,12 @@ class ReplicatedTable:
                 return False
         return True
 
-    def accepts(self, name: str, value: Scalar) -> bool:
+    def accepts(self, name: str, value: Cell) -> bool:
         """Return whether the column exists and can store the value."""
         column = self.columns.get(name)
         return column is not None and (column.strict is None or strict_accepts(value, column.strict))
 
-    def accepted(self, columns: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
+    def accepted(self, columns: Mapping[str, Cell]) -> Mapping[str, Cell]:
         """Return the payload columns that the table accepts, under their current names (SSP/1 §13.6)."""
         if not self.strict and columns.keys() <= self.columns.keys():
             return columns

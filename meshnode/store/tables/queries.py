@@ -10,12 +10,16 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.merge.rows import RowState
+from meshnode.model.blobs import LargeValue
 from meshnode.model.event import KeyValue
 from meshnode.model.tokens import is_internal
+from meshnode.store.blobs import large_values
 from meshnode.store.log import changes
 from meshnode.store.log import event_counts as log_event_counts
 from meshnode.store.log.changes import RowChange
@@ -104,9 +108,10 @@ class Table:
             after = page[-1][0]
 
     def recalled(self, state: RowState) -> dict[str, Any]:
-        """Read a withheld row's values from the log, omitting those whose event is gone."""
+        """Read a withheld row's values from the log, omitting those whose event or content is gone."""
         known = {name: rank for name, rank in state.columns.items() if name in self.destination.columns}
-        return {name: presentable(value) for name, value in lookup_values(self._tx, SiteNumbers(), known).items()}
+        values = large_values.load_available(self._tx, lookup_values(self._tx, SiteNumbers(), known))
+        return {name: presentable(value) for name, value in values.items()}
 
     def rows(self, after: bytes = b"") -> Iterator[Row]:
         """Yield live rows in encoded key order, starting after `after`."""
@@ -240,6 +245,10 @@ def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[Change]:
     result = []
     for number, schema, name, data in found:
         change = changes.unpack(data)
+        if LargeValue in map(type, change.values.values()):
+            size -= sum(each.blob.size for each in change.values.values() if type(each) is LargeValue)
+            values = large_values.load_available(tx, change.values)  # compaction may have removed a replaced one
+            change = replace(change, values=values, partial=change.partial or len(values) < len(change.values))
         result.append(Change(number, schema, name, key_of(change.key_bytes), change))
         size -= len(data)
         if size <= 0:

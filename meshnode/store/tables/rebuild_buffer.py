@@ -11,10 +11,11 @@ from typing import Any
 import msgspec
 
 from meshnode.merge.rows import RowFold, RowState
+from meshnode.model.blobs import from_extension, to_extension
 from meshnode.store.sqlite.database import Tx
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[bytes, dict[str, Any]]).decode
+_encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
+_decode = msgspec.msgpack.Decoder(tuple[bytes, dict[str, Any]], ext_hook=from_extension).decode
 
 
 class RebuildBuffer:

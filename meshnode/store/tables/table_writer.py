@@ -9,6 +9,7 @@ a savepoint.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from operator import length_hint
 from types import ModuleType
 from typing import Any, Final, TypeAlias
@@ -17,7 +18,10 @@ import msgspec
 
 from meshnode.errors import StoreError
 from meshnode.merge.rows import RowFold
-from meshnode.model.event import Scalar
+from meshnode.model.blobs import LargeValue
+from meshnode.model.event import Cell
+from meshnode.store.blobs import large_values
+from meshnode.store.blobs.waiting_rows import NO_CONTENT
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.definition import ReplicatedTable, quote
@@ -53,7 +57,7 @@ class RowWrite(msgspec.Struct, gc=False):
     fold: RowFold
     reason_before: str | None = None  # why it was withheld
     reason: str | None = None  # why it is withheld now
-    recalled: Mapping[str, Scalar] = {}  # earlier values that had to be read from the log
+    recalled: Mapping[str, Cell] = {}  # earlier values that had to be read from the log
     lost: tuple[str, ...] = ()  # columns whose winning event was needed but is no longer in the log
 
     @property
@@ -212,7 +216,8 @@ class TableWriter:
 
     def _run(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
         """Run `sql` for each row. Return the rows that were not rejected but may not have been affected."""
-        return self._run_each(sql, group) if self._table.has_triggers else self._run_many(sql, group)
+        singly = self._table.has_triggers or LargeValue in map(type, chain.from_iterable(row for _, row in group))
+        return self._run_each(sql, group) if singly else self._run_many(sql, group)
 
     def _run_many(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
         """Use `executemany` for speed, resuming after each rejected row."""
@@ -232,9 +237,17 @@ class TableWriter:
         return [] if changed == len(group) else [write for write, _ in group if write.reason is None]
 
     def _run_each(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
-        """Use one savepoint per row, so that a rejection also undoes the triggers' side effects."""
+        """Use one savepoint per row, so that a rejection also undoes the triggers' side effects.
+
+        Large values are loaded here, so that only one row's are in memory at a time.
+        """
         unaffected = []
         for write, values in group:
+            if LargeValue in map(type, values):
+                values = tuple(large_values.load(self._tx, each) for each in values)
+                if LargeValue in map(type, values):
+                    write.reason = NO_CONTENT
+                    continue
             try:
                 with self._tx.savepoint():
                     if self._tx.execute(sql, values).rowcount == 0:

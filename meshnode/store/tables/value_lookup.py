@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshnode.model.conflict import Side, WrittenValue
-from meshnode.model.event import Event, Scalar
+from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
@@ -16,10 +17,10 @@ _CLOCK = slice(16, 32)
 _EVENT_ID = slice(32, 64)
 
 
-def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Scalar]:
+def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Cell]:
     """Return the values written at these ranks, omitting those whose event is no longer in the log."""
-    values: dict[str, Scalar] = {}
-    events = {rank: _event(tx, sites, rank) for rank in set(ranks.values())}
+    values: dict[str, Cell] = {}
+    events = {rank: lookup_event(tx, sites, rank) for rank in set(ranks.values())}
     for name, rank in ranks.items():
         event = events[rank]
         if event is not None and event.columns:
@@ -33,7 +34,7 @@ def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> S
     """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it."""
     if side.kept:
         return side
-    event = _event(tx, sites, side.rank)
+    event = lookup_event(tx, sites, side.rank)
     if event is None or not event.columns:
         return side
     columns = _current_columns(tx, event)
@@ -41,7 +42,19 @@ def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> S
     return Side(side.rank, value)
 
 
-def _current_columns(tx: Tx, event: Event) -> Mapping[str, Scalar]:
+def load_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:
+    """Do what `lookup_side` does, and load large values. The side has no value if their content is missing."""
+    found = lookup_side(tx, sites, side, column)
+    if not found.has_large_value:
+        return found
+    if isinstance(found.value, dict):
+        found = Side(side.rank, {name: large_values.load(tx, cell) for name, cell in found.value.items()})
+    else:
+        found = Side(side.rank, large_values.load(tx, found.value))
+    return Side(side.rank, None, kept=False) if found.has_large_value else found
+
+
+def _current_columns(tx: Tx, event: Event) -> Mapping[str, Cell]:
     """Return an event's columns under the names that its table has now."""
     entry = TableNumbers().entry(tx, event.schema, event.table)
     known = renames.read(tx, entry.no)
@@ -51,7 +64,8 @@ def _current_columns(tx: Tx, event: Event) -> Mapping[str, Scalar]:
     return renames.with_current_names(event.columns or {}, renames.aliases(known, names))
 
 
-def _event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
+def lookup_event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
+    """Return the event with this rank, or None if it is not in the log."""
     site_no = sites.find(tx, rank[_CLOCK])
     if site_no is None:
         return None

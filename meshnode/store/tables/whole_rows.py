@@ -7,11 +7,14 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import is_internal
+from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -65,7 +68,7 @@ class WholeRows:
         if state.tombstone is None or state.upsert is None:
             return None
         oldest = min(state.columns.values(), default=state.upsert)
-        for event in history(self._tx, self._table.no, key):
+        for _, event in event_log.of_row(self._tx, self._table.no, key):
             if not state.tombstone < event.rank <= oldest:
                 continue
             written = dict.fromkeys(self._local_names(event.columns or ()), event.rank)
@@ -98,7 +101,7 @@ class WholeRows:
         return {self._local_names(state.columns) for state in states if state.tombstone is None} - {frozenset()}
 
     def _columns_before_delete(self, key: bytes, state: RowState) -> frozenset[str]:
-        events = history(self._tx, self._table.no, key)
+        events = (event for _, event in event_log.of_row(self._tx, self._table.no, key))
         return self._local_names(undeleted(each for each in events if each.rank < (state.tombstone or b"")))
 
     def _local_names(self, names: Iterable[str]) -> frozenset[str]:
@@ -118,8 +121,12 @@ def has_write_before(tx: Tx, table_no: int, key: bytes, position: int) -> bool:
 
 
 def history(tx: Tx, table_no: int, key: bytes) -> list[Event]:
-    """Return the logged events of a row, oldest first."""
-    return [event for _, event in event_log.of_row(tx, table_no, key)]
+    """Return the logged events of a row, oldest first, with the large values whose content is here."""
+    return [_loaded(tx, event) if event.referring else event for _, event in event_log.of_row(tx, table_no, key)]
+
+
+def _loaded(tx: Tx, event: Event) -> Event:
+    return replace(event, columns={name: large_values.load(tx, cell) for name, cell in (event.columns or {}).items()})
 
 
 def histories(tx: Tx, table_no: int, keys: Iterable[bytes]) -> Iterator[tuple[bytes, list[Event]]]:

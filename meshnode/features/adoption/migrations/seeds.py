@@ -11,7 +11,9 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import whole_rows
 
-_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+_encode = msgspec.msgpack.Encoder(
+    enc_hook=lambda value: bytes(value) if isinstance(value, bytes) else repr(value)
+).encode
 
 
 class Seeds:

@@ -6,14 +6,17 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.limits import MIB
 from meshnode.model.changeset import mark_of
 from meshnode.model.hlc import ZERO, Hlc, split_clock
+from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import peer_watermarks
 from meshnode.store.log import watermarks
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.pending_rows import RowId
 
 BATCH_ROWS: Final = 2048  # the application cannot write during a checkout, so only a changeset may make one longer
+BATCH_BYTES: Final = 32 * MIB  # the same limit for large values, which a checkout holds in memory
 GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
 
 
@@ -29,18 +32,27 @@ def next_batch(workspace: Workspace) -> Batch:
     """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
     tx = workspace.tx
     seen: set[bytes] = set()
-    delayed = _connected(workspace, [], _incomplete(workspace), seen)
+    # A changeset waits for content that is arriving. If that stalls, only the rows that need it stay as they are.
+    delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), seen)
+    has_blobs, size = references.exist(tx), 0
+    without_content = {
+        (table_no, key)
+        for table_no in (workspace.tables if has_blobs else ())
+        for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1)
+    }
     rows: dict[RowId, None] = {}
     more = False
     for row in pending_rows.of_file(tx, workspace.file_no):
         if row not in delayed and row not in rows:
-            if more := len(rows) >= BATCH_ROWS:
+            if more := len(rows) >= BATCH_ROWS or size >= BATCH_BYTES:
                 break
-            rows.update(_connected(workspace, [row], [], seen))
+            taken = _connected(workspace, [row], [], seen)
+            size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
+            rows.update(taken)
     sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"
     own = {no for (no,) in tx.execute(sql, (workspace.file_no,))}
     pending_rows.remove(tx, [row for row in rows if row[0] in own])
-    ready = [row for row in rows if row[0] in workspace.tables]
+    ready = [row for row in rows if row[0] in workspace.tables and row not in without_content]
     return Batch(ready, more, any(row[0] in workspace.tables for row in delayed))
 
 

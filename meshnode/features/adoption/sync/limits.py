@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshnode.features.adoption.file.tables import Values
-from meshnode.limits import EVENT_BYTES, KIB, PAYLOAD_COLUMNS
+from meshnode.limits import EVENT_BYTES, KIB, PAYLOAD_COLUMNS, VALUE_BYTES
+from meshnode.model.blobs import NAME_RULE, fits_reference, reference_in
 from meshnode.store.sqlite.database import UnreadableText
 
 UNSYNCABLE: Final = "unsyncable"
@@ -15,6 +16,7 @@ UNSYNCABLE: Final = "unsyncable"
 
 KEY_RULE: Final = "a key must be an integer, text or a blob of at most 512 KiB"
 _ROOM: Final = EVENT_BYTES - 4 * KIB  # for the key and the values
+_REFERENCE_COST: Final = 512  # a column name and the longest reference
 
 
 def is_valid_key(key: Sequence[Any]) -> bool:
@@ -22,22 +24,30 @@ def is_valid_key(key: Sequence[Any]) -> bool:
     return all(type(value) in (int, str, bytes) for value in key) and size_of(key) <= _ROOM // 2
 
 
-def value_problem(value: Any, key_bytes: int = 0) -> str:
+def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
     """Return why no event can carry a value, or an empty string."""
     if isinstance(value, UnreadableText):
         return "its text is not UTF-8"
     if type(value) is float and not math.isfinite(value):
         return "it is infinite"
-    if isinstance(value, str | bytes) and _size(value) + key_bytes > _ROOM:
-        return f"the value and its key exceed the event size limit of {EVENT_BYTES} bytes"
+    if _size(value) > VALUE_BYTES:
+        return f"it exceeds the limit of {VALUE_BYTES} bytes for a value"
+    if not fits_reference(column) and _is_reference(column, value, key_bytes):
+        return NAME_RULE
     return ""
 
 
 def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
-    """Split a write into payloads that each fit an event. A write without columns gives one empty payload."""
-    part: Values = {}
-    size = key_bytes
-    for name, value in columns.items():
+    """Split a write into payloads that each fit an event. A write without columns gives one empty payload.
+
+    Values that travel as blobs come first, so that the rest of the row waits for their content.
+    """
+    part: Values = {name: value for name, value in columns.items() if _is_reference(name, value, key_bytes)}
+    rest = {name: value for name, value in columns.items() if name not in part}
+    while len(part) > PAYLOAD_COLUMNS:
+        yield {name: part.pop(name) for name in list(part)[:PAYLOAD_COLUMNS]}
+    size = key_bytes + len(part) * _REFERENCE_COST
+    for name, value in rest.items():
         cost = _size(name) + _size(value) + 8
         if part and (len(part) == PAYLOAD_COLUMNS or size + cost > _ROOM):
             yield part
@@ -45,6 +55,10 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
         part[name] = value
         size += cost
     yield part
+
+
+def _is_reference(column: str, value: Any, key_bytes: int) -> bool:
+    return reference_in(value) is not None or _size(column) + _size(value) + key_bytes > _ROOM
 
 
 def size_of(values: Sequence[Any]) -> int:

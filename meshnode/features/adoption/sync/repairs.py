@@ -19,6 +19,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
@@ -159,6 +160,8 @@ def restore_row(
         return []
     logged = whole_rows.undeleted(whole_rows.history(workspace.tx, table.no, key))
     values = {**(known or {}), **logged, **stored.values, **(edit or {})}
+    if LargeValue in map(type, values.values()):
+        return []  # its content is missing
     return create_row(
         workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values}
     )

@@ -20,6 +20,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.limits import MIB
 from meshnode.store.log import held
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Queue
@@ -30,6 +31,7 @@ UNSIGNED: Final = "unsigned"
 """The notice kind for captured writes that this device may not sign."""
 
 PAGE_ROWS: Final = 2048  # existing rows signed in one transaction
+PAGE_BYTES: Final = 32 * MIB  # their values, which a peer holds in memory together when it checks them out
 
 
 def sign(workspace: Workspace) -> tuple[int, int, bool]:
@@ -47,13 +49,18 @@ def sign(workspace: Workspace) -> tuple[int, int, bool]:
 
     def changes() -> Iterator[tuple[int, LocalChange]]:
         nonlocal rows
+        size = 0
         while (queue is Queue.WRITTEN or not rows) and (page := _queued(workspace, queue, PAGE_ROWS)):
-            rows += len(page)
             for at_ms, table_no, key in page:
+                if queue is Queue.FOUND and size > PAGE_BYTES:
+                    break
+                rows += 1
                 table = workspace.tables[table_no]
                 floor_ms = max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
                 signed_ms = min(max(at_ms, floor_ms), workspace.now_ms)
-                yield from ((signed_ms, each) for each in _settle(workspace, (table_no, key), at_ms, found, allowed))
+                for each in _settle(workspace, (table_no, key), at_ms, found, allowed):
+                    size += limits.size_of(list((each.columns or {}).values()))
+                    yield signed_ms, each
 
     events = write_captured(context, tx, changes())
     if found:
@@ -251,7 +258,7 @@ class _RowSigner:
         return Contest(self._workspace, self._row, self._base, stored, self._at_ms, self._outcome.losers)
 
     def _can_carry(self, column: str, value: object) -> bool:
-        problem = limits.value_problem(value, len(self._row[1]) + len(column.encode()))
+        problem = limits.value_problem(value, column, len(self._row[1]))
         if problem:
             key = {name: self._base.view[name] for name in self._table.app.key_names}
             sample = f"column {column!r} of row {str(key)[:100]} is not replicated: {problem}"

@@ -1,0 +1,68 @@
+"""Keep a row at its earlier version until the content of its new large values has arrived (profile §22.2).
+
+The events are logged, acknowledged and relayed as usual. Only merging them into the row waits, so the row's state and
+its table always agree. Later events of the row wait too, or the row would show them beside a stale or null value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TypeAlias
+
+from meshnode.engine.core.context import Context
+from meshnode.merge.rows import RowState, fold
+from meshnode.model.blobs import LargeValue
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
+from meshnode.store.blobs import content, waiting_rows
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.value_lookup import lookup_event
+
+Ranked: TypeAlias = list[tuple[Rank, Event]]
+
+
+def admit(
+    context: Context, tx: Tx, table: ReplicatedTable, events: Mapping[bytes, Ranked], *, local: bool
+) -> dict[bytes, Ranked]:
+    """Return the events to merge now, by row, together with those that have waited. The others wait.
+
+    `local` writes go ahead of a row's waiting events, as if those had not arrived, so the writer can read them back.
+    """
+    admitted = {}
+    for key, new in events.items():
+        waiting = waiting_rows.ranks(tx, table.no, key)
+        if not waiting and not any(event.referring for _, event in new):
+            admitted[key] = new
+            continue
+        ranked = new if local else list(dict([*_load(context, tx, table, waiting), *new]).items())
+        if (blob_no := _missing_blob(tx, table, row_states.get(tx, table.no, key), ranked)) is not None:
+            waiting_rows.add(tx, table.no, key, (rank for rank, _ in new), blob_no)
+            continue
+        if local and waiting:  # the write may have replaced the value that they wait for
+            waiting_rows.add(tx, table.no, key, (), None)
+            context.pending.waiting_rows = True
+        else:
+            waiting_rows.remove(tx, table.no, key)
+        admitted[key] = ranked
+    return {key: ranked for key, ranked in admitted.items() if ranked}
+
+
+def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -> Ranked:
+    """Return the waiting events that still count."""
+    found = filter(None, (lookup_event(tx, context.sites, rank) for rank in ranks))
+    return [
+        (event.rank, event)
+        for event in found
+        if context.membership.judge(event.site, event.hlc) is None and table.resolves(event.key or {})
+    ]
+
+
+def _missing_blob(tx: Tx, table: ReplicatedTable, state: RowState | None, ranked: Ranked) -> int | None:
+    """Return the number of a blob that the merged row needs and the store lacks, or None."""
+    writes = ((rank, None if event.columns is None else table.accepted(event.columns)) for rank, event in ranked)
+    for value in fold(state, writes).values.values():
+        if type(value) is LargeValue and not content.has(tx, value.blob):
+            return content.expect(tx, value.blob)
+    return None

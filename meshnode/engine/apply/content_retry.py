@@ -1,0 +1,56 @@
+"""Update the rows whose large values have arrived, a few at a time (profile §22.2)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshnode.engine.apply.materialize import Materializer
+from meshnode.engine.conflicts.detection import ConflictDetector
+from meshnode.engine.core.context import Context
+from meshnode.model.blobs import REFERENCE_SUFFIX, LargeValue
+from meshnode.store.blobs import content, references, waiting_rows
+from meshnode.store.log import event_log
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+from meshnode.store.tables.value_lookup import lookup_values
+
+ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write
+_UNINDEXED: Final = "unindexed_blobs"  # meta key, set by the migration to format 10
+
+
+def step(context: Context, tx: Tx) -> bool:
+    """Update the next rows. Return whether more may remain."""
+    for entry in context.tables.registered(tx):
+        if (table := context.destination(tx, entry)) is None:
+            continue
+        due = waiting_rows.due(tx, table.no, ROWS_PER_STEP)
+        withheld = row_states.withheld_because(tx, table.no, waiting_rows.NO_CONTENT, -1)
+        ready = next((key for key in withheld if _has_content(context, tx, table.no, key)), None)
+        if due or ready:
+            materializer = Materializer(context, tx, detector=ConflictDetector(context, tx, local=False))
+            materializer.retry(entry, table, [ready] if ready else [])
+            materializer.add_waiting(entry, table, due)
+            materializer.write(context.env.wall_ms())
+            return True
+    context.pending.waiting_rows = False
+    return False
+
+
+def _has_content(context: Context, tx: Tx, table_no: int, key: bytes) -> bool:
+    state = row_states.get(tx, table_no, key)
+    values = lookup_values(tx, context.sites, state.columns if state else {}).values()
+    return all(content.read(tx, each.blob) is not None for each in values if type(each) is LargeValue)
+
+
+def index_old_events(context: Context, tx: Tx) -> None:
+    """Take up the references that an earlier release logged and ignored, and have their rows updated."""
+    if meta.read(tx, _UNINDEXED) is None:
+        return
+    for position, table_no, state, event in event_log.with_references(tx):
+        references.add(tx, position, table_no, event)
+        if state == event_log.APPLIED:
+            waiting_rows.add(tx, table_no, event.key_bytes, [event.rank], None)
+    tx.execute("DELETE FROM meshnode_ignored WHERE column_name GLOB ?", (f"*{REFERENCE_SUFFIX}",))
+    meta.remove(tx, _UNINDEXED)
+    context.pending.waiting_rows = True

@@ -1,0 +1,131 @@
+"""Store and read blobs, one row per chunk.
+
+Blobs share the node's database, so they commit together with the events that refer to them, and are encrypted, backed
+up and erased with it. A chunk is verified when it arrives and again each time it is read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from meshnode.codec.digest import blake3_256
+from meshnode.model.blobs import Blob, split_chunks
+from meshnode.store.sqlite.database import Tx
+
+
+class StoredBlob(NamedTuple):
+    """A blob that this node knows of, whether or not it has the content."""
+
+    no: int
+    blob: Blob
+    missing: int  # chunks
+    problem: str  # why the missing chunks are not arriving
+
+
+def find(tx: Tx, blob: Blob) -> StoredBlob | None:
+    """Return a blob's state, or None if it is unknown."""
+    row = tx.execute("SELECT no, missing, problem FROM meshnode_blobs WHERE hash = ? AND size = ?", blob).fetchone()
+    return None if row is None else StoredBlob(row[0], blob, row[1], row[2])
+
+
+def has(tx: Tx, blob: Blob) -> bool:
+    """Return whether all of a blob's chunks are stored."""
+    found = find(tx, blob)
+    return found is not None and not found.missing
+
+
+def expect(tx: Tx, blob: Blob) -> int:
+    """Return a blob's number, recording it as missing if it is unknown."""
+    if found := find(tx, blob):
+        return found.no
+    sql = "INSERT INTO meshnode_blobs (hash, size, missing) VALUES (?, ?, ?)"
+    return int(tx.execute(sql, (*blob, blob.chunks)).lastrowid)
+
+
+def put(tx: Tx, blob: Blob, data: bytes) -> None:
+    """Store the whole content of a blob."""
+    number = expect(tx, blob)
+    chunks = ((number, at, blake3_256(chunk), chunk) for at, chunk in enumerate(split_chunks(data)))
+    tx.executemany("INSERT OR REPLACE INTO meshnode_blob_chunks VALUES (?, ?, ?, ?)", chunks)
+    set_missing(tx, number, 0)
+
+
+def digests(tx: Tx, stored: StoredBlob) -> list[bytes] | None:
+    """Return the digests of a blob's chunks, or None if they have not arrived or are damaged."""
+    rows = tx.execute("SELECT CAST(digest AS BLOB) FROM meshnode_blob_chunks WHERE blob_no = ? ORDER BY no", stored[:1])
+    found = [digest for (digest,) in rows]
+    return found if Blob.of_digests(found, stored.blob.size) == stored.blob else None
+
+
+def put_digests(tx: Tx, stored: StoredBlob, verified: Sequence[bytes]) -> None:
+    """Make room for a blob's chunks, given their digests. Chunks that were stored under other digests are dropped."""
+    tx.executemany(
+        "INSERT INTO meshnode_blob_chunks VALUES (?, ?, ?, NULL) ON CONFLICT (blob_no, no)"
+        " DO UPDATE SET digest = excluded.digest, data = NULL WHERE digest IS NOT excluded.digest",
+        [(stored.no, at, digest) for at, digest in enumerate(verified)],
+    )
+    set_missing(tx, stored.no, len(missing_chunks(tx, stored)))
+
+
+def missing_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
+    """Return the numbers of the chunks that are not stored, in order."""
+    rows = tx.execute("SELECT no FROM meshnode_blob_chunks WHERE blob_no = ? AND typeof(data) = 'blob'", stored[:1])
+    return sorted(set(range(stored.blob.chunks)).difference(number for (number,) in rows))
+
+
+def put_chunk(tx: Tx, stored: StoredBlob, number: int, digest: bytes, data: bytes) -> None:
+    """Store a chunk that was verified against `digest`, unless it is there or another digest is expected."""
+    added = tx.execute(
+        "UPDATE meshnode_blob_chunks SET data = ? WHERE blob_no = ? AND no = ? AND digest = ?"
+        " AND typeof(data) <> 'blob'",
+        (data, stored.no, number, digest),
+    ).rowcount
+    sql = "UPDATE meshnode_blobs SET missing = missing - ?, problem = '' WHERE no = ? RETURNING missing"
+    if tx.execute(sql, (added, stored.no)).fetchall() == [(0,)]:
+        tx.blobs_touched = True
+
+
+def read_chunk(tx: Tx, stored: StoredBlob, number: int) -> bytes | None:
+    """Return a chunk, or None if it is missing or damaged."""
+    sql = "SELECT digest, data FROM meshnode_blob_chunks WHERE blob_no = ? AND no = ?"
+    digest, data = tx.execute(sql, (stored.no, number)).fetchone() or (None, None)
+    return data if type(data) is bytes and blake3_256(data) == digest else None
+
+
+def read(tx: Tx, blob: Blob) -> bytes | None:
+    """Return a blob's whole content, or None if any of it is missing or damaged."""
+    stored = find(tx, blob)
+    if stored is None or stored.missing or digests(tx, stored) is None:
+        return None
+    data = b"".join(read_chunk(tx, stored, number) or b"" for number in range(blob.chunks))
+    return data if len(data) == blob.size else None
+
+
+def damaged_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
+    """Read a whole blob, and return the chunks that count as stored but cannot be verified."""
+    absent = set(missing_chunks(tx, stored))
+    present = [number for number in range(stored.blob.chunks) if number not in absent]
+    if digests(tx, stored) is not None:
+        present = [number for number in present if read_chunk(tx, stored, number) is None]
+    return sorted({*present, *(absent if len(absent) != stored.missing else ())})
+
+
+def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
+    """Discard damaged chunks, so that they are fetched again."""
+    sql = "UPDATE meshnode_blob_chunks SET data = NULL WHERE blob_no = ? AND no = ?"
+    tx.executemany(sql, [(stored.no, number) for number in numbers])
+    tx.execute("DELETE FROM meshnode_blob_chunks WHERE blob_no = ? AND no >= ?", (stored.no, stored.blob.chunks))
+    set_missing(tx, stored.no, len(missing_chunks(tx, stored)))
+
+
+def set_missing(tx: Tx, number: int, chunks: int) -> None:
+    """Record how many of a blob's chunks are missing."""
+    tx.execute("UPDATE meshnode_blobs SET missing = ?, problem = '' WHERE no = ?", (chunks, number))
+    tx.blobs_touched = True
+
+
+def known(tx: Tx) -> list[StoredBlob]:
+    """Return every blob that has an address."""
+    rows = tx.execute("SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE hash NOT NULL")
+    return [StoredBlob(no, Blob(hash_, size), missing, problem) for no, hash_, size, missing, problem in rows]

@@ -1,0 +1,61 @@
+"""The index of the logged events that refer to blobs. A trigger removes an event's entries with the event."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from meshnode.model.blobs import Attachment, Blob
+from meshnode.model.event import Event
+from meshnode.store.blobs import content
+from meshnode.store.sqlite.database import Tx
+
+
+class Reference(NamedTuple):
+    """An event's reference to a blob."""
+
+    position: int
+    table_no: int
+    physical: int | bytes  # the event's time, as the log stores it
+    is_attachment: bool
+
+
+def add(tx: Tx, position: int, table_no: int, event: Event) -> None:
+    """Index an event. From now on, the log decides how long its blobs are kept."""
+    for each in event.references().values():
+        number = content.expect(tx, each.blob)
+        tx.execute(
+            "INSERT OR IGNORE INTO meshnode_blob_refs VALUES (?, ?, ?, ?, ?)",
+            (position, number, isinstance(each, Attachment), table_no, event.key_bytes),
+        )
+        tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE no = ?", (number,))
+    tx.blobs_touched = True
+
+
+def to_blob(tx: Tx, blob_no: int) -> list[Reference]:
+    """Return the references to a blob, newest first."""
+    found = tx.execute(
+        "SELECT position, log.table_no, physical, attachment FROM meshnode_blob_refs CROSS JOIN meshnode_log AS log"
+        " USING (position) WHERE blob_no = ? ORDER BY position DESC",
+        (blob_no,),
+    )
+    return [Reference(*row) for row in found]
+
+
+def at(tx: Tx, position: int) -> set[Blob]:
+    """Return the blobs under which an event is indexed."""
+    sql = "SELECT hash, size FROM meshnode_blob_refs JOIN meshnode_blobs ON no = blob_no WHERE position = ?"
+    return {Blob(*row) for row in tx.execute(sql, (position,))}
+
+
+def exist(tx: Tx) -> bool:
+    """Return whether any event refers to a blob."""
+    return tx.execute("SELECT 1 FROM meshnode_blob_refs LIMIT 1").fetchone() is not None
+
+
+def largest_value(tx: Tx, table_no: int, key: bytes) -> int:
+    """Return the size of the largest large value that a row has had, or 0."""
+    sql = (
+        "SELECT max(size) FROM meshnode_blob_refs JOIN meshnode_blobs ON no = blob_no"
+        " WHERE table_no = ? AND key = ? AND NOT attachment"
+    )
+    return int(tx.execute(sql, (table_no, key)).fetchone()[0] or 0)

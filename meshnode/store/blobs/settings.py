@@ -1,0 +1,60 @@
+"""The stored copy of the settings for blobs, and the quota check."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from meshnode.errors import NoRoomError
+from meshnode.limits import MIB
+from meshnode.model.scope import Scope
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+_KEY: Final = "blob_settings"
+
+
+class BlobSettings(msgspec.Struct, frozen=True):
+    """How much content this node stores, and which it downloads only when asked."""
+
+    quota_bytes: int = 0  # 0: no quota
+    on_demand: tuple[str, ...] = ()  # scope patterns; empty matches no table
+
+    def is_on_demand(self, schema: str, table: str) -> bool:
+        """Return whether a table's attachments are downloaded only when they are read."""
+        return bool(self.on_demand) and Scope(self.on_demand).contains(schema, table)
+
+
+def read(tx: Tx) -> BlobSettings:
+    """Return the settings. Unreadable ones count as the defaults until the next start writes them again."""
+    try:
+        return msgspec.json.decode(meta.read(tx, _KEY) or b"{}", type=BlobSettings)
+    except (msgspec.DecodeError, TypeError):
+        return BlobSettings()
+
+
+def write(tx: Tx, settings: BlobSettings) -> None:
+    """Store the settings if they have changed."""
+    if read(tx) != settings:
+        meta.write(tx, _KEY, msgspec.json.encode(settings))
+        tx.blobs_touched = True
+
+
+def used_bytes(tx: Tx) -> int:
+    """Return the size of the stored blobs. One that is being downloaded counts in full."""
+    sql = (
+        "SELECT total(size) FROM meshnode_blobs AS blob"
+        " WHERE EXISTS (SELECT 1 FROM meshnode_blob_chunks WHERE blob_no = blob.no)"
+    )
+    return int(tx.execute(sql).fetchone()[0])
+
+
+def check_quota(tx: Tx, size: int) -> None:
+    """Raise NoRoomError if storing this many more bytes would exceed the quota."""
+    quota = read(tx).quota_bytes
+    if quota and (used := used_bytes(tx)) + size > quota:
+        raise NoRoomError(
+            f"{size:,} more bytes would exceed the blob quota of {quota // MIB:,} MiB, of which {used:,} bytes are "
+            "used: raise the setting blob_quota_mib, or delete rows and run `meshnode compact`"
+        )
