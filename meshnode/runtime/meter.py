@@ -9,7 +9,7 @@ from typing import Final, ParamSpec
 from meshnode.errors import TransportError
 from meshnode.model.counters import Counts, Histogram
 from meshnode.model.verdict import ValidationResult
-from meshnode.net.quic.counters import EndpointCounts, outcome_of
+from meshnode.net.transport.counters import EndpointCounts, outcome_of
 from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Timing
 from meshnode.sync.frame_counts import FrameCounts

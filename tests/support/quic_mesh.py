@@ -9,7 +9,7 @@ from pathlib import Path
 
 from meshnode import Node, RowChange, join
 from meshnode.codec.framing import FrameReader
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from support.mesh_bytes import BATCH_EVENTS, Measured, title
 from support.nodes import KEY, PATIENCE_S, TABLE, free_port, linked, loopback, until
 from support.timed_mesh import Traffic

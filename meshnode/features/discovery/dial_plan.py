@@ -21,7 +21,7 @@ from meshnode.features.discovery.dial_state import (
 )
 from meshnode.limits import ADDRESSES_PER_SITE, LIVE_CONNECTIONS
 from meshnode.net.host.addresses import Address
-from meshnode.net.quic.topology import distances, ring_neighbours
+from meshnode.net.transport.topology import distances, ring_neighbours
 
 
 @dataclass(frozen=True, slots=True)

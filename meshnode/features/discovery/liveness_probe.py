@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 
 from meshnode.limits import LINK_ANSWER_S, LINK_PROBE_S
 from meshnode.net.host.addresses import Address
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from meshnode.util.tasks import cancel_and_wait
 
 

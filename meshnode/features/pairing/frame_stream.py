@@ -8,11 +8,11 @@ from typing import Protocol
 
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.net.quic.protocols import CloseInfo
+from meshnode.net.transport.closing import CloseInfo
 
 
 class PairingLink(Protocol):
-    """The part of `net.quic.link.Link` that pairing uses."""
+    """The part of `net.transport.link.Link` that pairing uses."""
 
     site: bytes
     public_key: bytes

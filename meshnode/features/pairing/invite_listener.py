@@ -10,7 +10,7 @@ from meshnode.features.pairing.invite_handshake import UnknownInvites, run_invit
 from meshnode.features.pairing.pairing_jobs import PairingJobs
 from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties
 from meshnode.home.network_settings import NetworkSettings
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 

@@ -14,7 +14,7 @@ from meshnode.errors import MeshError
 from meshnode.features.progress.gossip import Gossip
 from meshnode.features.progress.report_jobs import active_sites, update_reports
 from meshnode.limits import REPORT_BYTES, REPORT_INTERVAL_MS
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event

@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 from typing import Protocol
 
 from meshnode.features.replication.session_driver import SessionDriver
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import CompareFrame
 

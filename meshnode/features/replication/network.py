@@ -180,7 +180,7 @@ class Network:
     @property
     def handshaking(self) -> int:
         """The number of connections from peers that are not yet admitted."""
-        return self._endpoint.reception.handshaking
+        return self._endpoint.authenticator.handshaking
 
     @property
     def heard(self) -> dict[bytes, PeerState]:

@@ -8,7 +8,7 @@ from meshnode.codec.framing import frame
 from meshnode.engine.members.membership import load_retirement_proof
 from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import INTRODUCE_BYTES
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.wire.frames import Introduce, encode_frame
 

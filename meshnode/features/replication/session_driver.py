@@ -23,8 +23,8 @@ from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.verify_ahead import PendingResults, VerifyAhead, verified, verify_frame
 from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
-from meshnode.net.quic.link import Link
-from meshnode.net.quic.protocols import PEER_FULL, TOO_MANY_PEERS
+from meshnode.net.transport.closing import PEER_FULL, TOO_MANY_PEERS
+from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import (

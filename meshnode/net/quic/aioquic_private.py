@@ -5,7 +5,7 @@ aioquic has no public API for the following:
 - Mutual TLS. A server requests a client certificate only if a flag is set on its TLS context, which is created when the
   first datagram arrives.
 - Back-pressure. aioquic doubles its flow-control windows as bytes arrive, which lets a peer choose how much is
-  buffered. Here the connection's window advances as bytes are consumed.
+  buffered. Here the windows of the connection and of side streams advance as bytes are consumed.
 - Prompt close detection. `ConnectionTerminated` is emitted three probe timeouts after the close.
 - Path MTU discovery. aioquic uses a fixed datagram size.
 - Delayed acks and pacing. aioquic sends an ack in its own datagram after 1 ms, even if a reply could soon carry it. Its
@@ -20,15 +20,22 @@ from collections.abc import Iterable
 
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.congestion.reno import RenoCongestionControl
-from aioquic.quic.connection import Limit, NetworkAddress, QuicConnection, QuicConnectionState
+from aioquic.quic.connection import (
+    MAX_STREAM_DATA_FRAME_CAPACITY,
+    Limit,
+    NetworkAddress,
+    QuicConnection,
+    QuicConnectionState,
+)
 from aioquic.quic.events import ConnectionTerminated
 from aioquic.quic.packet import QuicFrameType, QuicPacketType, QuicProtocolVersion
 from aioquic.quic.packet_builder import QuicDeliveryState, QuicPacketBuilder, QuicSentPacket
-from aioquic.quic.recovery import QuicPacketPacer
+from aioquic.quic.recovery import QuicPacketPacer, QuicPacketSpace
+from aioquic.quic.stream import QuicStream
 from aioquic.tls import Epoch
 from cryptography import x509
 
-from meshnode.limits import DATAGRAM_BYTES
+from meshnode.limits import DATAGRAM_BYTES, PEER_STREAMS, SIDE_STREAM_WINDOW_BYTES
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.path_mtu import PathSize, Probe
 
@@ -39,7 +46,11 @@ _ACK_PACKETS = 8  # acknowledge immediately after this many packets
 _TICK_S = 1e-6  # backdates an ack, because pacing can still delay one that is due exactly now
 _BURST_BYTES = 96 * 1024  # largest burst, subject to the congestion window
 _PACE = 1.25  # congestion windows per round trip
-PEER_STREAMS = 8  # per stream type; above the one in use, so that a second stream gets an application close code
+
+
+def is_side_stream(stream_id: int) -> bool:
+    """Return whether a stream is bidirectional and not the control stream."""
+    return stream_id != 0 and not stream_id & 2
 
 
 def configuration(
@@ -88,6 +99,27 @@ class ReceiveWindow(Limit):
             return False
         self._granted += opening
         return True
+
+
+class StreamSlots(Limit):
+    """The peer's limit on bidirectional streams, which advances when this side has finished with one."""
+
+    def __init__(self) -> None:
+        self._granted = PEER_STREAMS
+        super().__init__(frame_type=QuicFrameType.MAX_STREAMS_BIDI, name="max_streams_bidi", value=PEER_STREAMS)
+
+    @property
+    def value(self) -> int:
+        """The number of streams that the peer may open over the connection's lifetime."""
+        return self._granted
+
+    @value.setter
+    def value(self, proposed: int) -> None:
+        """Ignore aioquic, which frees a slot while the stream's data may still be unread."""
+
+    def release(self) -> None:
+        """Let the peer open one more stream."""
+        self._granted += 1
 
 
 class _ObservedReno(RenoCongestionControl):
@@ -151,8 +183,11 @@ class MutualConnection(QuicConnection):
         )
         self.receive_window = ReceiveWindow(configuration.max_data)
         self._local_max_data = self.receive_window
-        for limit in (self._local_max_streams_bidi, self._local_max_streams_uni):
-            limit.value = limit.sent = PEER_STREAMS
+        self.stream_slots = StreamSlots()
+        self._local_max_streams_bidi = self.stream_slots
+        # More than the one in use, so that a second event stream gets an application close code.
+        self._local_max_streams_uni.value = self._local_max_streams_uni.sent = PEER_STREAMS
+        self._local_max_stream_data_bidi_local = self._local_max_stream_data_bidi_remote = SIDE_STREAM_WINDOW_BYTES
         self._path_size = PathSize(datagram_sizes)
         self._measured: NetworkAddress | None = None  # the peer address that `_path_size` applies to
         self._control = self._loss._cc = _ObservedReno(self._path_size)
@@ -204,6 +239,29 @@ class MutualConnection(QuicConnection):
     def has_stream(self, stream_id: int) -> bool:
         """Return whether either side has opened the stream."""
         return stream_id in self._streams
+
+    def stream(self, stream_id: int) -> QuicStream:
+        """Return an open stream."""
+        return self._streams[stream_id]
+
+    def may_open(self, stream_id: int) -> bool:
+        """Return whether the peer's limit allows this bidirectional stream."""
+        return stream_id // 4 < self._remote_max_streams_bidi
+
+    def _write_stream_limits(self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream) -> None:
+        """Announce a side stream's window as its reader set it, without doubling it."""
+        if stream.stream_id is None or not is_side_stream(stream.stream_id):
+            super()._write_stream_limits(builder, space, stream)
+        elif stream.max_stream_data_local_sent != stream.max_stream_data_local:
+            frame = builder.start_frame(
+                QuicFrameType.MAX_STREAM_DATA,
+                capacity=MAX_STREAM_DATA_FRAME_CAPACITY,
+                handler=self._on_max_stream_data_delivery,
+                handler_args=(stream,),
+            )
+            frame.push_uint_var(stream.stream_id)
+            frame.push_uint_var(stream.max_stream_data_local)
+            stream.max_stream_data_local_sent = stream.max_stream_data_local
 
     def unacknowledged(self, stream_id: int) -> int:
         """Return the number of unacknowledged bytes on a stream."""

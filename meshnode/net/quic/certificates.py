@@ -19,6 +19,7 @@ from meshnode.errors import BadSignatureError, CloseCode, EnvelopeError, Transpo
 from meshnode.limits import RECORD_BYTES
 from meshnode.model.record import open_binding_untrusted, seal_binding
 from meshnode.model.site import SiteKey
+from meshnode.net.transport.interface import AuthenticatedPeer
 
 BINDING_OID = x509.ObjectIdentifier("2.25.288181926021832004010977585273114422337")
 _NAME = x509.Name([])  # empty, because any host on the LAN can obtain the certificate
@@ -45,15 +46,6 @@ class EndpointIdentity:
         spki = spki_digest(tls_key.public_key())
         binding = seal_binding(key, mesh_id, spki, now_ms)
         return cls(mesh_id, key, self_signed(tls_key, binding), spki, tls_key)
-
-
-@dataclass(frozen=True, slots=True)
-class AuthenticatedPeer:
-    """A site that proved its identity with a TLS key and binding. It is not necessarily a member."""
-
-    site: bytes
-    public_key: bytes
-    spki: bytes
 
 
 def spki_digest(public_key: ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey) -> bytes:

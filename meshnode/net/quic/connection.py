@@ -1,4 +1,4 @@
-"""One QUIC connection: its handshake, three streams and shutdown (profile §7).
+"""One QUIC connection: its handshake, streams and shutdown (profile §7).
 
 Peer input is delivered to the link, closes the connection, or is ignored. On each wake-up, `settle` processes the
 events of all received datagrams and then transmits once.
@@ -13,12 +13,16 @@ from aioquic.quic import events
 
 from meshnode.errors import CloseCode
 from meshnode.limits import LABEL_BYTES, LINK_MOVE_S
-from meshnode.net.quic.aioquic_private import MutualConnection
-from meshnode.net.quic.config import EndpointConfig
+from meshnode.net.quic.aioquic_private import MutualConnection, is_side_stream
 from meshnode.net.quic.driver import Driver
 from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
 from meshnode.net.quic.keepalive import Keepalive
-from meshnode.net.quic.protocols import CloseInfo, Owner, Sink, close_code_of
+from meshnode.net.quic.protocols import Owner
+from meshnode.net.quic.side_streams import SideStreams, StreamEvent
+from meshnode.net.transport.closing import CloseInfo, close_code_of
+from meshnode.net.transport.config import EndpointConfig
+from meshnode.net.transport.interface import SideStream, Sink
+from meshnode.net.udp.datagram_socket import address_text, host_of
 from meshnode.net.udp.source_address import Address
 
 _CONTROL = 0  # the first bidirectional stream of the QUIC client
@@ -56,6 +60,8 @@ class Connection:
         self._handshaken = False
         self._refusal: tuple[CloseCode, str] | None = None
         self._chunks: dict[int, list[bytes]] = {}
+        self._side_streams = SideStreams(quic, self._wake, opened_by_us=opened_by_us)
+        self._opened_streams: list[SideStream] = []  # by the peer, in this wake-up
         self._control_backlog = bytearray()  # outgoing bytes, held until the client opens the control stream
 
     # --- Called by the endpoint.
@@ -81,6 +87,7 @@ class Connection:
             self._write(_CONTROL, backlog)
         if self.ending is None and self.sink is not None:
             self.sink.progressed()
+            self._side_streams.progressed()
         self._check_migration()
         self._driver.transmit()
 
@@ -122,7 +129,42 @@ class Connection:
         self.settle()
         self._gone()
 
-    # --- Called by the link.
+    # --- Called by the link and the authenticator.
+
+    @property
+    def remote_address(self) -> str:
+        """The peer's address as `host:port`."""
+        return address_text(self.address)
+
+    @property
+    def host(self) -> str:
+        """The peer's IPv4 address or IPv6 prefix."""
+        return host_of(self.address)
+
+    @property
+    def source(self) -> str:
+        """The peer's IP address."""
+        return self.address[0]
+
+    @property
+    def answered(self) -> bool:
+        """Whether any packet could be decrypted."""
+        return self.quic.decrypted_something
+
+    @property
+    def unanswered_s(self) -> float:
+        """Seconds without an acknowledgement while one was outstanding."""
+        return self.keepalive.unanswered_s
+
+    async def ping(self, seconds: float) -> bool:
+        """Return whether the peer acknowledges a QUIC PING within `seconds`."""
+        return await self.keepalive.ping(seconds)
+
+    async def open_stream(self) -> SideStream:
+        """Open a side stream, waiting for a free slot."""
+        if self.opened_by_us:
+            self._write(_CONTROL, b"")  # a later stream implicitly opens this one for the peer
+        return await self._side_streams.open()
 
     @property
     def closing(self) -> bool:
@@ -184,16 +226,22 @@ class Connection:
                 self._close_refused()
             return
         # Stream data also shows that the peer accepted us, in case the confirmation was lost.
-        if self._handshaken and not self.usable and (self.quic.confirmed or self._chunks):
+        if self._handshaken and not self.usable and (self.quic.confirmed or self._chunks or self._opened_streams):
             self._owner.confirmed(self)
         if self._chunks and self.sink is not None:
             chunks, self._chunks = self._chunks, {}
             self.sink.received_untrusted(
                 b"".join(chunks.get(_CONTROL, ())), b"".join(chunks.get(self._peer_events, ()))
             )
+        while self._opened_streams and self.sink is not None:
+            self.sink.stream_opened_untrusted(self._opened_streams.pop(0))
 
     def _handle_untrusted(self, event: events.QuicEvent) -> None:
         match event:
+            case events.StreamDataReceived() | events.StreamReset() | events.StopSendingReceived() if is_side_stream(
+                event.stream_id
+            ):
+                self._side_stream_event_untrusted(event)
             case events.StreamDataReceived():
                 self._stream_data_untrusted(event)
             case events.HandshakeCompleted():
@@ -221,6 +269,12 @@ class Connection:
             self.close(CloseCode.NOT_AUTHENTICATED, "stream data before the handshake")
         elif event.data:
             self._chunks.setdefault(event.stream_id, []).append(event.data)
+
+    def _side_stream_event_untrusted(self, event: StreamEvent) -> None:
+        if not self._handshaken:
+            self.close(CloseCode.NOT_AUTHENTICATED, "stream data before the handshake")
+        elif (opened := self._side_streams.handle_untrusted(event)) is not None:
+            self._opened_streams.append(opened)
 
     def _check_migration(self) -> None:
         """Report a validated change of peer address, at most once per LINK_MOVE_S."""
@@ -282,6 +336,7 @@ class Connection:
         self.keepalive.stop()
         self._chunks.clear()
         self._control_backlog.clear()
+        self._side_streams.ended(ending)
         if self.sink is not None:
             self.sink.ended(ending)
         self._owner.ended(self, ending)

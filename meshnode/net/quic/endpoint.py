@@ -21,15 +21,24 @@ from meshnode.net.host.resolver import HostResolver
 from meshnode.net.host.socket_errors import describe_socket_error
 from meshnode.net.quic.admission import CONNECTION_ID_BYTES, HandshakeAdmission
 from meshnode.net.quic.aioquic_private import MutualConnection, configuration
-from meshnode.net.quic.authentication import Authenticator
-from meshnode.net.quic.certificates import EndpointIdentity
-from meshnode.net.quic.config import ALPN_NEARBY, ALPN_PAIRING, ALPN_SYNC, Admission, Admit, EndpointConfig, OnNotice
+from meshnode.net.quic.certificates import EndpointIdentity, authenticate_untrusted
 from meshnode.net.quic.connection import Connection
-from meshnode.net.quic.counters import EndpointCounts
 from meshnode.net.quic.happy_eyeballs import first_link
-from meshnode.net.quic.link import Link
-from meshnode.net.quic.notice_throttle import NoticeThrottle
-from meshnode.net.quic.protocols import CloseInfo
+from meshnode.net.transport.authentication import Authenticator
+from meshnode.net.transport.closing import CloseInfo
+from meshnode.net.transport.config import (
+    ALPN_NEARBY,
+    ALPN_PAIRING,
+    ALPN_SYNC,
+    Admission,
+    Admit,
+    EndpointConfig,
+    OnNotice,
+)
+from meshnode.net.transport.counters import EndpointCounts
+from meshnode.net.transport.interface import AuthenticatedPeer
+from meshnode.net.transport.link import Link
+from meshnode.net.transport.notice_throttle import NoticeThrottle
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
@@ -78,9 +87,8 @@ class Endpoint:
         self._notices = NoticeThrottle(on_notice, self._loop.time, config.notice_interval_s)
         self._resolver = HostResolver()
         self._admission = HandshakeAdmission(self.send, self._loop.time, config.retry_from)
-        self.reception = Authenticator(
-            identity, config, self._notices, admit=admit, on_link=on_link, counts=self.counts
-        )
+        own = AuthenticatedPeer(identity.key.site, identity.key.public_key, identity.spki)
+        self.authenticator = Authenticator(own, config, self._notices, admit=admit, on_link=on_link, counts=self.counts)
         self._server_configuration = self._configuration(list(self._config.alpns), is_client=False)
 
     @classmethod
@@ -116,19 +124,19 @@ class Endpoint:
 
     def links(self) -> list[Link]:
         """Return the live links, one per site."""
-        return self.reception.links.live()
+        return self.authenticator.links.live()
 
     def link_to(self, site: bytes) -> Link | None:
         """Return the live link to a site, or None."""
-        return self.reception.links.link_to(site)
+        return self.authenticator.links.link_to(site)
 
     def allow_links(self, most: int) -> None:
         """Set the limit on live links, closing the most distant ones above it."""
-        self.reception.links.allow(most)
+        self.authenticator.links.allow(most)
 
     def keep(self, link: Link) -> None:
         """Protect an interactive pairing link from eviction by new handshakes."""
-        self.reception.keep(link)
+        self.authenticator.keep(link)
 
     def rerouted(self) -> None:
         """Reset source addresses and path state after the local addresses changed."""
@@ -138,7 +146,7 @@ class Endpoint:
 
     def recheck(self) -> None:
         """Close the links of sites that are no longer active members."""
-        self.reception.recheck()
+        self.authenticator.recheck()
 
     async def dial(
         self,
@@ -166,7 +174,7 @@ class Endpoint:
         """Close every link with `code` and release the port."""
         if self._closed:
             return
-        self.reception.stop()
+        self.authenticator.stop()
         for connection in list(self._connections):
             connection.close_now(code, reason)
         self._closed = True
@@ -201,13 +209,18 @@ class Endpoint:
         self._by_id.pop(connection_id, None)
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        self.reception.receive_untrusted(connection, certificates, alpn)
+        try:
+            peer = authenticate_untrusted(certificates, self.identity.mesh_id)
+        except TransportError as error:
+            self.authenticator.unproven(connection, error)
+        else:
+            self.authenticator.proven(connection, peer, alpn)
 
     def confirmed(self, connection: Connection) -> None:
-        self.reception.confirmed(connection)
+        self.authenticator.confirmed(connection)
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        self.reception.ended(connection, ending)
+        self.authenticator.ended(connection, ending)
 
     def gone(self, connection: Connection) -> None:
         for connection_id in list(connection.connection_ids):
@@ -267,9 +280,9 @@ class Endpoint:
         known = self._by_id.get(header.destination_cid)
         if known is not None or self._closed:
             return known
-        if self.reception.needs_retry(address):
+        if self.authenticator.needs_retry(address[0]):
             return None  # a genuine client retransmits
-        entry = self._admission.admit_untrusted(header, len(data), address, self.reception.handshaking)
+        entry = self._admission.admit_untrusted(header, len(data), address, self.authenticator.handshaking)
         if entry is None:
             return None
         quic = MutualConnection(
@@ -281,7 +294,7 @@ class Endpoint:
         connection = self._adopt(quic, address, opened_by_us=False)
         connection.address_proven = entry.retry_source is not None
         self.learn(connection, header.destination_cid)
-        self.reception.expect(connection)
+        self.authenticator.expect(connection)
         return connection
 
     async def _dial_one(
@@ -298,7 +311,7 @@ class Endpoint:
             configuration=self._configuration([alpn], is_client=True), datagram_sizes=self._datagram_sizes(address)
         )
         connection = self._adopt(quic, address, opened_by_us=True)
-        opened = self.reception.expect_site(connection, expect_site, on_proven)
+        opened = self.authenticator.expect_site(connection, expect_site, on_proven)
         self._socket.send_errors.pop(address, None)
         quic.connect(address, now=self._loop.time())
         self.touch(connection)

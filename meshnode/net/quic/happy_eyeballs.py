@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from meshnode.errors import TransportError
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 from meshnode.net.udp.source_address import Address
 from meshnode.util.tasks import cancel_and_wait
 

@@ -25,7 +25,7 @@ from meshnode.net.host.network_changes import (
     NetworkSnapshot,
     changed,
 )
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 
 SITE = b"\x01" * 16
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%3", 4747)

@@ -17,7 +17,7 @@ from meshnode import Config, Node
 from meshnode.features.discovery.peer_discovery import PeerDiscovery
 from meshnode.net.host.adapters import selection
 from meshnode.net.host.interfaces import Selection
-from meshnode.net.quic.link import Link
+from meshnode.net.transport.link import Link
 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
 

@@ -14,7 +14,7 @@ from meshnode.errors import CloseCode, TransportError
 from meshnode.model.hlc import ZERO
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import Link
-from meshnode.net.quic.link_registry import Keep, decide
+from meshnode.net.transport.link_registry import Keep, decide
 from meshnode.wire.frames import Hello, encode_frame
 
 HELLO = Hello(bytes(16), "", "", bytes(16), bytes(8), 0, ZERO, (), (), None, {})
@@ -259,6 +259,6 @@ async def test_a_restart_is_not_a_twin() -> None:
         await dial(after, carol)
         await carol.until(lambda: len(carol.links) == 2)
         carol.links[1].link.boot = b"boot two"
-        await asyncio.gather(*carol.endpoint.reception.links._tasks)
+        await asyncio.gather(*carol.endpoint.authenticator.links._tasks)
         assert not carol.notices
         assert carol.links[1].closed is None

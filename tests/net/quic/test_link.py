@@ -11,7 +11,7 @@ from support.quic import ALICE, BOB, CAROL, FAST, PATIENCE_S, bare_client, cut_o
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo, describe_close
+from meshnode.net.transport.closing import TOO_MANY_PEERS, CloseInfo, describe_close
 
 
 async def test_bytes_of_both_streams_arrive_in_order_in_both_directions() -> None:

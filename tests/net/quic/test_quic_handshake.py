@@ -192,11 +192,11 @@ async def test_an_abandoned_dial_posts_no_notice() -> None:
     async with station() as here, station(BOB) as bob, asyncio.timeout(PATIENCE_S):
         here.endpoint._socket.send_all = lambda flight: []  # type: ignore[method-assign]  # its answers are late
         dial = asyncio.create_task(bob.endpoint.dial("127.0.0.1", here.endpoint.port))
-        while not here.endpoint.reception.handshaking:  # noqa: ASYNC110 - nothing reports a half handshake
+        while not here.endpoint.authenticator.handshaking:  # noqa: ASYNC110 - nothing reports a half handshake
             await asyncio.sleep(0)
         dial.cancel()
         await asyncio.wait({dial})
-        while here.endpoint.reception.handshaking:  # noqa: ASYNC110
+        while here.endpoint.authenticator.handshaking:  # noqa: ASYNC110
             await asyncio.sleep(0)
         assert here.kinds() == []
 

@@ -42,7 +42,7 @@ async def test_garbage_datagrams_are_ignored() -> None:
             for size in [0, 1, 2, 7, 8, 9, 20, 100, 1199, 1200, 1201, 9000] * 20:
                 stranger.sendto(noise.randbytes(size), ("127.0.0.1", here.endpoint.port))
         await still_listens(here)
-        assert here.endpoint.reception.handshaking == 0
+        assert here.endpoint.authenticator.handshaking == 0
         assert not here.notices
 
 
@@ -54,7 +54,7 @@ async def test_initials_that_cannot_be_decrypted_leave_nothing_behind() -> None:
                 head = b"\xc3\x00\x00\x00\x01\x08" + noise.randbytes(8) + b"\x08" + noise.randbytes(8) + b"\x00\x44\x8f"
                 stranger.sendto(head + noise.randbytes(1200), ("127.0.0.1", here.endpoint.port))
         await still_listens(here)
-        assert here.endpoint.reception.handshaking == 0
+        assert here.endpoint.authenticator.handshaking == 0
 
 
 async def test_truncated_and_mangled_first_flights() -> None:
@@ -266,10 +266,10 @@ async def test_an_exception_in_the_link_callback_closes_only_that_link() -> None
         raise RuntimeError("a bug")
 
     async with station() as here:
-        here.endpoint.reception._on_link = fail
+        here.endpoint.authenticator._on_link = fail
         async with bare_client(here.endpoint.port, "alice") as peer:
             assert await peer.close_code() == CloseCode.INTERNAL
-        here.endpoint.reception._on_link = here.on_link
+        here.endpoint.authenticator._on_link = here.on_link
         await still_listens(here)
 
 
@@ -278,11 +278,11 @@ async def test_an_exception_in_admission_or_notice_callbacks_refuses_only_that_p
         raise RuntimeError("a bug")
 
     async with station() as here:
-        here.endpoint.reception._admit = fail
+        here.endpoint.authenticator._admit = fail
         here.endpoint._notices._on_notice = fail
         async with bare_client(here.endpoint.port, "alice") as peer:
             assert await peer.close_code() == CloseCode.NOT_AUTHENTICATED
-        here.endpoint.reception._admit = here.admit
+        here.endpoint.authenticator._admit = here.admit
         await still_listens(here)
 
 

@@ -13,7 +13,7 @@ from meshnode import limits
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import EndpointConfig
-from meshnode.net.quic.notice_throttle import NoticeThrottle
+from meshnode.net.transport.notice_throttle import NoticeThrottle
 
 CROWD = [SiteKey.from_seed(bytes([n]) * 32) for n in range(1, 8)]
 
@@ -47,14 +47,14 @@ async def half_handshakes(stack: AsyncExitStack, here: Station, number: int, *, 
     for _ in range(number):
         await begin(stack, here, proven=proven)
     async with asyncio.timeout(PATIENCE_S):
-        while here.endpoint.reception.handshaking < number:  # noqa: ASYNC110 - nothing reports a half handshake
+        while here.endpoint.authenticator.handshaking < number:  # noqa: ASYNC110 - nothing reports a half handshake
             await asyncio.sleep(0)
 
 
 async def test_an_incomplete_handshake_times_out() -> None:
     async with station(handshake_s=0.2) as here, AsyncExitStack() as stack:
         await half_handshakes(stack, here, 1)
-        await here.until(lambda: here.endpoint.reception.handshaking == 0)
+        await here.until(lambda: here.endpoint.authenticator.handshaking == 0)
         assert not here.endpoint._connections
         assert not here.endpoint._by_id
         assert here.kinds() == ["handshake-failed"]
@@ -73,7 +73,7 @@ async def test_from_the_threshold_on_a_new_connection_must_answer_a_retry() -> N
             await peer.completed()
             assert peer.quic._retry_count == 1
             await here.until(lambda: any(seen.link.site == BOB.site for seen in here.links))
-        assert here.endpoint.reception.handshaking == 3
+        assert here.endpoint.authenticator.handshaking == 3
 
 
 async def test_our_own_dialer_answers_a_retry() -> None:
@@ -89,7 +89,7 @@ async def test_a_foreign_retry_token_is_rejected() -> None:
         peer.transmit()
         async with bare_client(here.endpoint.port, "bob"):
             await here.first()
-        assert here.endpoint.reception.handshaking == 0
+        assert here.endpoint.authenticator.handshaking == 0
         assert peer.find(events.HandshakeCompleted) is None
 
 
@@ -103,7 +103,7 @@ async def test_a_flood_of_handshakes_keeps_no_member_out() -> None:
             peer.send(0, b"through")
             await here.first()
             await here.until(lambda: here.links[0].control == b"through")
-        assert here.endpoint.reception.handshaking <= 4
+        assert here.endpoint.authenticator.handshaking <= 4
         assert here.kinds().count("handshakes") == 1
 
 
@@ -115,7 +115,7 @@ async def test_handshakes_from_one_address_are_bounded_and_do_not_block_others()
         async with bare_client(here.endpoint.port, "alice", local="127.0.0.2") as peer:
             await peer.completed()
             await here.first()
-        assert here.endpoint.reception.handshaking == 3
+        assert here.endpoint.authenticator.handshaking == 3
         assert late.quic._retry_count == 0, "it is not even asked again"
 
 
@@ -139,17 +139,17 @@ async def test_the_oldest_handshake_of_the_busiest_address_is_evicted() -> None:
         alone.datagram_received = lambda data, addr: received(data, addr) if alone.quic._retry_count == 0 else None
         alone.transmit()
         async with asyncio.timeout(PATIENCE_S):
-            while here.endpoint.reception.handshaking < 1:  # noqa: ASYNC110 - nothing reports a half handshake
+            while here.endpoint.authenticator.handshaking < 1:  # noqa: ASYNC110 - nothing reports a half handshake
                 await asyncio.sleep(0)
-        (first,) = here.endpoint.reception._unadmitted
+        (first,) = here.endpoint.authenticator._unadmitted
         await half_handshakes(stack, here, 4, proven=True)
-        oldest = list(here.endpoint.reception._unadmitted)[1]
+        oldest = list(here.endpoint.authenticator._unadmitted)[1]
         await begin(stack, here, proven=True)
         async with asyncio.timeout(PATIENCE_S):
-            while oldest in here.endpoint.reception._unadmitted:  # noqa: ASYNC110 - likewise
+            while oldest in here.endpoint.authenticator._unadmitted:  # noqa: ASYNC110 - likewise
                 await asyncio.sleep(0)
-        assert first in here.endpoint.reception._unadmitted
-        assert here.endpoint.reception.handshaking == 4
+        assert first in here.endpoint.authenticator._unadmitted
+        assert here.endpoint.authenticator.handshaking == 4
 
 
 async def test_lingering_non_members_are_evicted_too() -> None:

@@ -17,12 +17,12 @@ from enum import Enum
 from typing import Any
 
 from meshnode.errors import CloseCode
-from meshnode.net.quic.config import EndpointConfig
-from meshnode.net.quic.connection import Connection
-from meshnode.net.quic.link import Link
-from meshnode.net.quic.notice_throttle import NoticeThrottle
-from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo
-from meshnode.net.quic.topology import excess_links, link_to_evict
+from meshnode.net.transport.closing import TOO_MANY_PEERS, CloseInfo
+from meshnode.net.transport.config import EndpointConfig
+from meshnode.net.transport.interface import Connection
+from meshnode.net.transport.link import Link
+from meshnode.net.transport.notice_throttle import NoticeThrottle
+from meshnode.net.transport.topology import excess_links, link_to_evict
 from meshnode.util.notifier import ChangeNotifier
 
 _REPLACED = "replaced by another connection to the same device"
@@ -230,7 +230,7 @@ class LinkRegistry:
             self._boots.pop(newer, None)
         if newer.boot is not None and newer.boot != boot:
             await asyncio.sleep(due - loop.time())
-            if await connection.keepalive.ping(self._config.duplicate_ping_s):
+            if await connection.ping(self._config.duplicate_ping_s):
                 code = CloseCode.TWIN
                 self._notices.post("twin", newer.site, "two running processes use this site's identity")
                 newer.close(code, "another process uses this device's identity")

@@ -1,4 +1,4 @@
-"""Authenticate and admit peers after the TLS handshake, turning connections into links (profile §7.2).
+"""Authenticate and admit peers after a transport's handshake, turning connections into links (profile §7.2).
 
 Unadmitted connections (handshaking, awaiting an introduction, or pairing) are limited separately from live links. At
 the limit, the oldest one from the busiest address is dropped, since a genuine handshake takes only a few round trips.
@@ -12,20 +12,15 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cryptography import x509
-
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import short_text
-from meshnode.net.quic.certificates import AuthenticatedPeer, EndpointIdentity, authenticate_untrusted
-from meshnode.net.quic.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig
-from meshnode.net.quic.connection import Connection
-from meshnode.net.quic.counters import EndpointCounts, outcome_of
-from meshnode.net.quic.link import Link
-from meshnode.net.quic.link_registry import LinkRegistry
-from meshnode.net.quic.notice_throttle import NoticeThrottle
-from meshnode.net.quic.protocols import CloseInfo, describe_close
-from meshnode.net.udp.datagram_socket import address_text, host_of
-from meshnode.net.udp.source_address import Address
+from meshnode.net.transport.closing import CloseInfo, describe_close
+from meshnode.net.transport.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig
+from meshnode.net.transport.counters import EndpointCounts, outcome_of
+from meshnode.net.transport.interface import AuthenticatedPeer, Connection
+from meshnode.net.transport.link import Link
+from meshnode.net.transport.link_registry import LinkRegistry
+from meshnode.net.transport.notice_throttle import NoticeThrottle
 from meshnode.util.log_events import LogEvent, log_event
 
 logger = logging.getLogger("meshnode.net")
@@ -52,7 +47,7 @@ class Authenticator:
 
     def __init__(
         self,
-        identity: EndpointIdentity,
+        own: AuthenticatedPeer,
         config: EndpointConfig,
         notices: NoticeThrottle,
         *,
@@ -61,7 +56,7 @@ class Authenticator:
         counts: EndpointCounts,
     ) -> None:
         self._counts = counts
-        self._identity = identity
+        self._own = own
         self._config = config
         self._notices = notices
         self._admit = admit
@@ -70,23 +65,23 @@ class Authenticator:
         self._dials: dict[Connection, _Dial] = {}
         self._proven: dict[Connection, _Proven] = {}
         self._links: dict[Connection, Link] = {}
-        self.links = LinkRegistry(identity.key.site, config, notices, self._hand_over)
+        self.links = LinkRegistry(own.site, config, notices, self._hand_over)
 
     @property
     def handshaking(self) -> int:
         """The number of unadmitted connections."""
         return len(self._unadmitted)
 
-    def needs_retry(self, address: Address) -> bool:
+    def needs_retry(self, source: str) -> bool:
         """Return whether this IP address has reached its limit of unadmitted connections.
 
         Only connections validated by a Retry count. Otherwise spoofed packets could lock the address's owner out.
         """
         most = self._config.handshakes_per_address
-        return len(self._unadmitted) >= most and self._counts_by_host()[address[0]] >= most
+        return len(self._unadmitted) >= most and self._counts_by_host()[source] >= most
 
     def _counts_by_host(self) -> Counter[str]:
-        return Counter(pending.address[0] for pending in self._unadmitted if pending.address_proven)
+        return Counter(pending.source for pending in self._unadmitted if pending.address_proven)
 
     def stop(self) -> None:
         """Stop activating links."""
@@ -97,7 +92,7 @@ class Authenticator:
         if len(self._unadmitted) >= self._config.handshakes:
             self._notices.post("handshakes", "", f"more than {self._config.handshakes} concurrent handshakes")
             by_host = self._counts_by_host()
-            oldest = max(self._unadmitted, key=lambda pending: by_host[pending.address[0]])
+            oldest = max(self._unadmitted, key=lambda pending: by_host[pending.source])
             if oldest.usable:
                 oldest.close(CloseCode.LIMIT, "too many connections from non-members")
                 del self._unadmitted[oldest]
@@ -114,17 +109,16 @@ class Authenticator:
         self._dials[connection] = _Dial(site, opened, on_proven)
         return opened
 
-    def receive_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """Authenticate the peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
-        try:
-            peer = authenticate_untrusted(certificates, self._identity.mesh_id)
-        except TransportError as error:
-            self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
-            return
+    def unproven(self, connection: Connection, error: TransportError) -> None:
+        """Refuse a peer whose transport binding is missing or invalid."""
+        self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
+
+    def proven(self, connection: Connection, peer: AuthenticatedPeer, alpn: str) -> None:
+        """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
         dial = self._dials.get(connection)
         if dial is not None and dial.expect_site not in (None, peer.site):
             self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "another site answers at that address")
-        elif peer.site == self._identity.key.site:
+        elif peer.site == self._own.site:
             self._refuse_self(connection, peer)
         else:
             admission = self._classify(peer.site, peer.public_key, alpn, connection.opened_by_us)
@@ -166,7 +160,7 @@ class Authenticator:
         if dial is not None and not dial.opened.done():
             dial.opened.set_exception(
                 TransportError(
-                    f"{address_text(connection.address)}: {describe_close(ending)}",
+                    f"{connection.remote_address}: {describe_close(ending)}",
                     ending.code,
                     link.site if link else None,
                     ours=ending.local,
@@ -178,8 +172,8 @@ class Authenticator:
             if not link.admitted and ending.local and ending.code is CloseCode.NOT_A_MEMBER:
                 self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is not a member")
             self.links.ended(link)
-        elif pending and ending.code is None and not ending.abandoned and connection.quic.decrypted_something:
-            where = host_of(connection.address)
+        elif pending and ending.code is None and not ending.abandoned and connection.answered:
+            where = connection.host
             self._notices.post("handshake-failed", where, f"{where}: {ending.reason}")
 
     def _classify(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
@@ -196,7 +190,7 @@ class Authenticator:
         link = Link(
             connection,
             proven.peer,
-            own_spki=self._identity.spki,
+            own_spki=self._own.spki,
             alpn=proven.alpn,
             admitted=proven.alpn not in PAIRING_ALPNS and proven.admission is Admission.MEMBER,
             on_admitted=self._admitted,
@@ -246,7 +240,7 @@ class Authenticator:
 
     def _refuse_self(self, connection: Connection, peer: AuthenticatedPeer) -> None:
         """Refuse a peer with this node's site id: either this process or a twin (profile §8.8)."""
-        if peer.spki == self._identity.spki:
+        if peer.spki == self._own.spki:
             connection.close(CloseCode.DUPLICATE, "this node dialed itself")
             self._fail(connection, CloseCode.DUPLICATE, "that address is this node itself", peer.site)
         else:
@@ -260,7 +254,7 @@ class Authenticator:
     def _post_refused(
         self, connection: Connection, peer: AuthenticatedPeer | None, code: CloseCode, reason: str
     ) -> None:
-        where = host_of(connection.address)
+        where = connection.host
         who = where if peer is None else f"{short_text(peer.site)} at {where}"
         kind = code.name.lower().replace("_", "-")
         self._notices.post(kind, where if peer is None else peer.site, f"{who}: {reason}")
@@ -268,4 +262,4 @@ class Authenticator:
     def _fail(self, connection: Connection, code: CloseCode, reason: str, site: bytes | None = None) -> None:
         dial = self._dials.get(connection)
         if dial is not None and not dial.opened.done():
-            dial.opened.set_exception(TransportError(f"{address_text(connection.address)}: {reason}", code, site))
+            dial.opened.set_exception(TransportError(f"{connection.remote_address}: {reason}", code, site))

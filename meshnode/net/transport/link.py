@@ -1,4 +1,4 @@
-"""A link: an authenticated peer connection with one control stream and two event streams (profile §7.3).
+"""A link: an authenticated peer connection with a control stream, two event streams and side streams (profile §7.3).
 
 The node sets callbacks when it is handed the link. An exception in a callback closes only that link. Incoming data is
 bounded by a window that advances as bytes are consumed, and `pause` stops it from advancing. The node bounds outgoing
@@ -9,23 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-from meshnode.errors import CloseCode, ProtocolError, TransportError
+from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import HELLO_BYTES, INTRODUCE_BYTES
-from meshnode.net.quic.certificates import AuthenticatedPeer
-from meshnode.net.quic.config import PAIRING_ALPNS
-from meshnode.net.quic.protocols import CloseInfo
-from meshnode.net.udp.datagram_socket import address_text
+from meshnode.net.transport.closing import CloseInfo, closed_error
+from meshnode.net.transport.config import PAIRING_ALPNS
+from meshnode.net.transport.interface import AuthenticatedPeer, Connection, SideStream
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.frame_decoder import boot_in_untrusted
-
-if TYPE_CHECKING:
-    from meshnode.net.quic.connection import Connection
 
 LOW_WATER_BYTES = 64 * 1024  # unacknowledged bytes at which a link counts as drained
 _UNADMITTED_BYTES = INTRODUCE_BYTES + HELLO_BYTES + 8  # an introduce frame, and a hello that follows it at once
+_NOT_NEGOTIATED = "a side stream was opened without a feature that uses it"
 
 logger = logging.getLogger("meshnode.net")
 
@@ -72,6 +70,9 @@ class Link:
         self._held: tuple[bytearray, bytearray] | None = (bytearray(), bytearray())  # until the link is handed over
         self._paused = False
         self._withheld = 0
+        self._streams_allowed = False
+        self._streams: deque[SideStream] = deque()  # not yet accepted; the transport limits their number
+        self._streams_changed = ChangeNotifier()
         self._waiting: dict[asyncio.Future[None], int] = {}
 
     def __repr__(self) -> str:
@@ -88,7 +89,7 @@ class Link:
     @property
     def remote_address(self) -> str:
         """The peer's address as `host:port`."""
-        return address_text(self.connection.address)
+        return self.connection.remote_address
 
     @property
     def closed(self) -> bool:
@@ -138,7 +139,7 @@ class Link:
         """Wait until at most `below` bytes are unacknowledged. Raises TransportError if the link ends first."""
         while self.buffered > below or self.ending is not None:
             if self.ending is not None:
-                raise TransportError(f"connection closed: {self.ending.reason}", self.ending.code)
+                raise closed_error(self.ending)
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting[waiter] = below
             try:
@@ -147,13 +148,13 @@ class Link:
                 self._waiting.pop(waiter, None)
 
     async def ping(self, seconds: float) -> bool:
-        """Return whether the peer acknowledges a QUIC PING within `seconds`."""
-        return self.ending is None and await self.connection.keepalive.ping(seconds)
+        """Return whether the peer answers a ping within `seconds`."""
+        return self.ending is None and await self.connection.ping(seconds)
 
     @property
     def unanswered_s(self) -> float:
         """Seconds without an acknowledgement while one was outstanding."""
-        return self.connection.keepalive.unanswered_s
+        return self.connection.unanswered_s
 
     def pause(self) -> None:
         """Stop granting flow-control credit to the peer."""
@@ -176,7 +177,44 @@ class Link:
         """Try to transmit queued data, then close. `on_closed` follows with `local` set."""
         self.connection.close(code, reason)
 
-    # --- Called by the endpoint.
+    # --- Side streams.
+
+    def allow_streams(self, allowed: bool) -> None:
+        """Set whether the peer may open side streams. Otherwise, one closes the link with a protocol error.
+
+        A stream can overtake the peer's hello. Allow them before sending a hello that lists a feature which uses them,
+        and forbid them again if the peer's hello lacks it.
+        """
+        self._streams_allowed = allowed
+        if self._streams and not allowed:
+            self.close(CloseCode.PROTOCOL_ERROR, _NOT_NEGOTIATED)
+
+    async def open_stream(self) -> SideStream:
+        """Open a side stream, waiting while too many are open. The peer sees it after the first write.
+
+        Raises TransportError if the link ends.
+        """
+        if self.ending is not None:
+            raise closed_error(self.ending)
+        return await self.connection.open_stream()
+
+    async def accept_stream(self) -> SideStream:
+        """Return the next side stream that the peer opened. Raises TransportError if the link ends."""
+        while self.ending is None:
+            if self._streams:
+                return self._streams.popleft()
+            await self._streams_changed.listen().wait()
+        raise closed_error(self.ending)
+
+    # --- Called by the transport.
+
+    def stream_opened_untrusted(self, stream: SideStream) -> None:
+        """Queue a side stream for `accept_stream`."""
+        if self._streams_allowed and self.admitted:
+            self._streams.append(stream)
+            self._streams_changed.ring()
+        else:
+            self.close(CloseCode.PROTOCOL_ERROR, _NOT_NEGOTIATED)
 
     @property
     def handed_over(self) -> bool:
@@ -229,6 +267,7 @@ class Link:
         if self.ending is not None:
             return
         self.ending = ending
+        self._streams_changed.ring()
         for waiter in self._waiting:
             if not waiter.done():
                 waiter.set_result(None)

@@ -16,9 +16,9 @@ import pytest
 from support.virtual_time import run_virtually
 
 from meshnode.errors import CloseCode
-from meshnode.net.quic.config import EndpointConfig
-from meshnode.net.quic.link_registry import LinkRegistry
-from meshnode.net.quic.notice_throttle import NoticeThrottle
+from meshnode.net.transport.config import EndpointConfig
+from meshnode.net.transport.link_registry import LinkRegistry
+from meshnode.net.transport.notice_throttle import NoticeThrottle
 
 SITES = (b"\x01" * 16, b"\x02" * 16)
 REPLACED_S = 3.0
@@ -58,7 +58,7 @@ class SimLink:
         self.begun = now()
         self.live = self.closed = False
         self.asked_at: float | None = None
-        self.connection: Any = SimpleNamespace(begun=dialed_at, sink=self, close=self.close, keepalive=self)
+        self.connection: Any = SimpleNamespace(begun=dialed_at, sink=self, close=self.close, ping=self.ping)
         path.ends.append(self)
 
     @property

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from meshnode.limits import NOTICE_SUBJECTS
-from meshnode.net.quic.config import OnNotice
+from meshnode.net.transport.config import OnNotice
 from meshnode.util.log_events import LogEvent, log_event
 
 _OTHERS = "others"

@@ -13,7 +13,7 @@ from support.laws import law
 from meshnode.errors import CloseCode
 from meshnode.features.discovery.dial_plan import DialPlan
 from meshnode.net.host.addresses import Address
-from meshnode.net.quic.topology import excess_links, link_to_evict, ring_neighbours
+from meshnode.net.transport.topology import excess_links, link_to_evict, ring_neighbours
 
 SITES = [bytes([number]) * 16 for number in range(1, 8)]
 A, B, C, D, E, F, G = SITES

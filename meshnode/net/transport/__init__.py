@@ -1,0 +1,1 @@
+"""The transport interface, and the admission and link management that all transports share."""

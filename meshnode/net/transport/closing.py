@@ -1,0 +1,48 @@
+"""How connections and side streams end (profile §7.4)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from meshnode.errors import CloseCode, TransportError
+
+STREAM_CLOSED = "the stream is closed"
+STREAM_ABORTED = "the peer aborted the stream"
+STREAM_STOPPED = "the peer stopped reading the stream"
+
+
+@dataclass(frozen=True, slots=True)
+class CloseInfo:
+    """How a connection ended. `code` is None after a timeout or a QUIC-level error."""
+
+    code: CloseCode | None
+    reason: str
+    local: bool
+    abandoned: bool = False  # the dialing peer gave up during the handshake
+
+
+TOO_MANY_PEERS = "too many peers"
+PEER_FULL = "the peer has reached its connection limit (max_links)"
+FULL_HERE = "this node has reached its connection limit (max_links)"
+
+
+def describe_close(ending: CloseInfo) -> str:
+    """Describe to the user why a connection ended."""
+    if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
+        return FULL_HERE if ending.local else PEER_FULL
+    who = "closed by this node" if ending.local else "refused"
+    code = "no reason given" if ending.code is None else ending.code.name.lower().replace("_", " ")
+    return f"{who}: {ending.reason or code}"
+
+
+def close_code_of(number: int) -> CloseCode | None:
+    """Return the close code with this number, or None if it is unknown."""
+    try:
+        return CloseCode(number)
+    except ValueError:
+        return None
+
+
+def closed_error(ending: CloseInfo) -> TransportError:
+    """Return the error for an operation on a connection that has ended."""
+    return TransportError(f"connection closed: {ending.reason}", ending.code)
