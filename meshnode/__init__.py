@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from meshnode.api.views.adoption import AdoptedView, ReleasedView
     from meshnode.api.views.backup import BackupView, RestoreView
+    from meshnode.api.views.blobs import AttachmentProgress
     from meshnode.api.views.bundles import ExportView, IntakeView
     from meshnode.api.views.clock import ClockRepair, ClockStatus
     from meshnode.api.views.common import (
         AcknowledgedView,
         AdoptedFileView,
         BehindView,
+        BlobsView,
         CellView,
         ChangeView,
         CheckReport,
@@ -131,6 +133,7 @@ if TYPE_CHECKING:
     from meshnode.home.config import Config
     from meshnode.home.database_file import open_database
     from meshnode.home.directory import Home
+    from meshnode.model.blobs import Attachment
     from meshnode.model.policy import TableClass
     from meshnode.node.blocking import BlockingNode
     from meshnode.node.blocking_attached import BlockingAttached
@@ -147,11 +150,14 @@ __all__ = [
     "AnnouncementView",
     "AskedView",
     "Attached",
+    "Attachment",
+    "AttachmentProgress",
     "BackupError",
     "BackupView",
     "BeforeAfter",
     "BehindError",
     "BehindView",
+    "BlobsView",
     "BlockingAttached",
     "BlockingIterator",
     "BlockingNode",
@@ -293,6 +299,8 @@ _MODULES = {
     ),
     "control.attached.app": "Attached attach",
     "node.blocking_attached": "BlockingAttached",
+    "model.blobs": "Attachment",
+    "api.views.blobs": "AttachmentProgress",
     "model.policy": "TableClass",
     "features.backup.backup": "backup",
     "api.views.adoption": "AdoptedView ReleasedView",

@@ -31,7 +31,8 @@ ATTACHMENT_BYTES = 16 * 1024 * MIB  # one attachment; the digests of its chunks 
 ATTACHMENT_NAME_BYTES = 255  # its file name, in UTF-8
 UNUSED_ATTACHMENT_MS = 24 * 3_600_000  # how long a new attachment is kept before a row refers to it
 BLOBS_PER_QUESTION = 1024  # blobs that a peer may ask about at once; each costs a lookup
-CHUNKS_PER_REQUEST = 64  # chunks that a peer may request at once
+PARTS_PER_REQUEST = 16  # chunks that a peer may request at once
+BLOB_SILENCE_S = 20.0  # time without a byte of an answer, after which another peer may supply the blob
 FREE_DISK_BYTES = 64 * MIB  # disk space that blobs never use, so that rows can still be written
 
 # --- Clock.

@@ -18,6 +18,7 @@ from meshnode.api.operation import Operation, declared_in, operation
 from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
+from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.api.views.common import (
@@ -68,34 +69,40 @@ from meshnode.api.views.schema import RemovedTableView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
 from meshnode.api.views.table_files import ExportChunk, ImportOptions, TableExport, TableImport
 from meshnode.errors import (
+    BehindError,
     BundleError,
     BusyError,
     ClockExhaustedError,
     ConfigError,
+    DamagedError,
     FileFormatError,
     IdentityError,
     InviteError,
     LockedError,
     MembershipError,
+    NoRoomError,
     NotFoundError,
     PairingError,
     RegistrationError,
     TransportError,
 )
 from meshnode.limits import INVITE_TTL_MS, MIB, NEARBY_TTL_MS
+from meshnode.model.blobs import Attachment
 
 ALL_EVENTS = EventQuery()
 DEFAULT_IMPORT = ImportOptions()
 ROWS_PER_PAGE = 1000
 ROWS_PER_IMPORT = 500
 CONFLICTS_PER_PAGE = 1000
-PAGE_BYTES = 1 * MIB  # a value can be 1 MiB (profile §4), so pages need a size limit; a larger row gets its own page
+PAGE_BYTES = 1 * MIB  # a value can be very large, so pages need a size limit; a larger row gets its own page
 HISTORY_PER_PAGE = 1000
 QUERY_S = 10.0  # default time limit of a query
+ATTACHMENT_WAIT_S = 60.0  # default time that a download may go without progress
 LEAVE_S = 20.0  # default timeout of `leave`
 
 _SMALL: Final = 16  # the size counted for a number or NULL
 _WRITING: Final = (NotFoundError, RegistrationError, MembershipError, IdentityError, ClockExhaustedError)
+_DOWNLOADING: Final = (NotFoundError, BehindError, DamagedError)
 _SIGNING: Final = (NotFoundError, MembershipError, IdentityError, LockedError, ClockExhaustedError)
 
 
@@ -297,6 +304,43 @@ class Operations:
 
         Bad rows are skipped and listed in the result. Raises FileFormatError, and writes nothing, if the file is
         unreadable or ambiguous.
+        """
+
+    # --- Attachments
+
+    @operation("attachments", raises=(NotFoundError, NoRoomError))
+    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncIterator[AttachmentProgress]:
+        """Copy a file into the blob store. Yield progress, then the attachment; iterate to the end.
+
+        Write the attachment to a row within a day, or it is removed again. Raises UsageError if the file is over the
+        size limit, and NoRoomError if the quota or the disk cannot take it.
+        """
+
+    @operation("attachments", raises=_DOWNLOADING, waits=True)
+    def fetch_attachment(
+        self, attachment: Attachment, *, timeout_s: float = ATTACHMENT_WAIT_S
+    ) -> AsyncIterator[AttachmentProgress]:
+        """Download an attachment if this device lacks it, and yield the progress.
+
+        Raises BehindError if nothing arrives for `timeout_s` seconds. The download continues in the background.
+        """
+
+    @operation("attachments", raises=_DOWNLOADING, waits=True)
+    def read_attachment(
+        self, attachment: Attachment, *, offset: int = 0, timeout_s: float = ATTACHMENT_WAIT_S
+    ) -> AsyncIterator[bytes]:
+        """Yield an attachment's verified content from `offset` on, in pieces of at most 1 MiB.
+
+        Missing content is downloaded as by `fetch_attachment`, and yielded as it arrives.
+        """
+
+    @operation("attachments", raises=_DOWNLOADING, waits=True)
+    def export_attachment(
+        self, attachment: Attachment, file: str | Path, *, force: bool = False, timeout_s: float = ATTACHMENT_WAIT_S
+    ) -> AsyncIterator[AttachmentProgress]:
+        """Write an attachment to a file, downloading it if needed. Yield progress; iterate to the end.
+
+        The file appears only when complete. Raises UsageError if it exists and `force` is not set.
         """
 
     # --- History and queries

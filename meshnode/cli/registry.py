@@ -96,6 +96,16 @@ COMMANDS: Final = (
             "rows notes --at '1 hour ago'",
         ],
     ),
+    CommandSpec(
+        "attachment",
+        "tables",
+        "attach a file to a row, or save it",
+        [
+            "attachment add notes photo id=n1 --file beach.jpg",
+            "attachment get notes photo id=n1 --file copy.jpg",
+            "attachment fetch notes photo id=n1",
+        ],
+    ),
     CommandSpec("query", "tables", "run a SQL SELECT", ["query 'SELECT count(*) AS n FROM notes'"]),
     CommandSpec("history", "tables", "show who changed a row and when", ["history notes id=n1"]),
     CommandSpec(

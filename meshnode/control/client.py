@@ -14,6 +14,7 @@ from meshnode.api.interface import DEFAULT_IMPORT
 from meshnode.api.json_values import from_json_builtins, parse_json
 from meshnode.api.operation import Operation
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
+from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.common import (
     WaitResult,
@@ -30,6 +31,7 @@ from meshnode.control.routes import PING, VERIFY, ControlOperations, Route, rout
 from meshnode.errors import BusyError, TransportError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.lock import busy_text
+from meshnode.model.blobs import Attachment
 
 T = TypeVar("T")
 
@@ -107,6 +109,14 @@ class ControlClient(ControlOperations):
     ) -> AsyncIterator[TableImport]:
         return super().import_table(table, str(Path(file).absolute()), options)
 
+    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncIterator[AttachmentProgress]:
+        return super().import_attachment(str(Path(file).absolute()), name=name)
+
+    def export_attachment(
+        self, attachment: Attachment, file: str | Path, **options: Any
+    ) -> AsyncIterator[AttachmentProgress]:
+        return super().export_attachment(attachment, str(Path(file).absolute()), **options)
+
     async def adopt_file(self, file: str | Path, **options: Any) -> AdoptedView:
         return await super().adopt_file(os.path.abspath(file), **options)  # noqa: ASYNC240
 
@@ -144,7 +154,7 @@ class ControlClient(ControlOperations):
             await _send(exchange, route, requests.request_body(route.operation, *args, **kwargs))
             async for line in _lines(exchange.chunks()):
                 raw = parse_json(line)
-                if "error" in raw:
+                if isinstance(raw, dict) and "error" in raw:
                     raise decode_error(from_json_builtins(raw, requests.Failure))
                 yield from_json_builtins(raw, route.gives)
         finally:

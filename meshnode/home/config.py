@@ -17,6 +17,7 @@ from meshnode.model.scope import Scope
 from meshnode.net.host.wifi_policy import WifiPolicy
 
 PORT_MAX = 65535
+QUOTA_MIB_MAX = 2**30
 REPLAY_BUDGET_DAYS = 90  # maximum (NEOTH)
 SHOWN_CHARACTERS = 60  # of a value quoted in an error
 # The settings of the `policy` command: what replicates, and on which networks the node announces itself.
@@ -89,6 +90,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     replay_budget_days: Annotated[
         int, _live("maximum age in days of raw-table events to replicate, 1 to 90; 0 means no limit")
     ] = 0
+    blob_quota_mib: Annotated[
+        int,
+        msgspec.Meta(ge=0, le=QUOTA_MIB_MAX),
+        _live("most disk space for large values and attachments, in MiB; 0 means no limit"),
+    ] = 0
+    attachments_on_demand: Annotated[
+        list[str], _live('tables whose attachments are downloaded only when read, as "schema.table" patterns')
+    ] = []
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,9 +206,10 @@ def _errors(config: Config) -> Iterator[str]:
     if not 0 <= config.replay_budget_days <= REPLAY_BUDGET_DAYS:
         yield f"replay_budget_days must be 1 to {REPLAY_BUDGET_DAYS} or 0 (no limit), not {config.replay_budget_days}"
     yield from _ssid_errors(config.trusted_ssids)
-    for pattern in config.scope:
-        if (fault := _pattern_error(pattern)) is not None:
-            yield f"scope: {_shown(pattern)} matches no table: {fault}, such as main.notes or !main.*"
+    for setting in ("scope", "attachments_on_demand"):
+        for pattern in getattr(config, setting):
+            if (fault := _pattern_error(pattern)) is not None:
+                yield f"{setting}: {_shown(pattern)} matches no table: {fault}, such as main.notes or !main.*"
     try:
         ipaddress.ip_address(config.listen)
     except ValueError:
@@ -221,7 +231,7 @@ def _pattern_error(pattern: str) -> str | None:
 
 def _texts(config: Config) -> tuple[tuple[str, list[str]], ...]:
     """Return the free-text settings and their values."""
-    lists = ("peers", "allow_interfaces", "deny_interfaces", "scope")
+    lists = ("peers", "allow_interfaces", "deny_interfaces", "scope", "attachments_on_demand")
     return (("name", [config.name]), ("listen", [config.listen]), *((name, getattr(config, name)) for name in lists))
 
 

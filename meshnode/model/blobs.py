@@ -22,7 +22,9 @@ NAME_RULE: Final = (
 
 _HASH_CONTEXT: Final = "meshnode 2026 blob v1"
 _ATTACHMENT_PREFIX: Final = "meshnode-attachment:"
-_ATTACHMENT: Final = re.compile(_ATTACHMENT_PREFIX + r"([0-9a-f]{64}):(0|[1-9][0-9]{0,10}):([^\x00-\x1f\x7f/\\]*)")
+_ATTACHMENT: Final = re.compile(
+    _ATTACHMENT_PREFIX + r"([0-9a-f]{64}):(0|[1-9][0-9]{0,10}):([^\x00-\x1f\x7f/\\\ud800-\udfff]*)"
+)
 _SIZE_BYTES: Final = 8
 _PACKED_BYTES: Final = 1 + _SIZE_BYTES + DIGEST_BYTES
 _EXTENSION_CODE: Final = 1  # of a large value in MessagePack
@@ -112,7 +114,7 @@ class Attachment:
     """A file in the node's blob store, as the value of a field. `add_attachment` creates one.
 
     The row holds only this description, which SQL and untyped reads show as the text `str(attachment)`. Read the
-    content with `read_attachment` or `save_attachment`.
+    content with `read_attachment` or `export_attachment`.
     """
 
     hash: str
@@ -128,7 +130,7 @@ class Attachment:
         found = _ATTACHMENT.fullmatch(text)
         if found is None or int(found[2]) > ATTACHMENT_BYTES:
             return None
-        fits = len(found[3].encode(errors="replace")) <= ATTACHMENT_NAME_BYTES
+        fits = len(found[3].encode()) <= ATTACHMENT_NAME_BYTES
         return cls(found[1], int(found[2]), found[3]) if fits else None
 
     @property

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Sequence
+import os
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext, suppress
-from typing import Any
+from typing import Any, BinaryIO
 
 from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
@@ -20,6 +21,7 @@ from meshnode.features.tables.table_access import TableAccess
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import check_not_moved
+from meshnode.model.blobs import Attachment
 from meshnode.model.site import SiteKey
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
@@ -61,6 +63,20 @@ class LocalNode(Operations, TableAccess):
         Raises NotFoundError if no member has the name or site ID `peer`.
         """
         return await self._services.replication.wait_synced(peer, timeout_s=timeout_s)
+
+    async def add_attachment(
+        self,
+        source: str | os.PathLike[str] | bytes | BinaryIO | Iterable[bytes] | AsyncIterable[bytes],
+        *,
+        name: str | None = None,
+        progress: Callable[[int, int], object] | None = None,
+    ) -> Attachment:
+        """Store a file, bytes, an open binary file or a stream of pieces, and return the value for a row's field.
+
+        `name` defaults to a file's name. `progress` gets the bytes stored and the total, or 0 if that is unknown.
+        Raises the errors of `import_attachment`.
+        """
+        return await self._services.attachments.add_attachment(source, name, progress)
 
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
         """Apply writes prepared by a `Table` or `Transaction` atomically."""

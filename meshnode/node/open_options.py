@@ -38,6 +38,8 @@ class Settings(TypedDict, total=False):
     auto_create_tables: bool
     replicate_raw_ingress: bool
     replay_budget_days: int
+    blob_quota_mib: int
+    attachments_on_demand: list[str]
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ from meshnode.runtime.runtime import Runtime
 if TYPE_CHECKING:
     from meshnode.features.adoption.service import AdoptionService
     from meshnode.features.apps.service import AppService
+    from meshnode.features.blobs.service import AttachmentService
     from meshnode.features.bundles.service import BundleService
     from meshnode.features.clock.service import ClockService
     from meshnode.features.conflicts.conflict_queries import ConflictQueries
@@ -138,6 +139,12 @@ class Services:
         from meshnode.features.status.overview import SOFTWARE
 
         return BundleService(self._runtime, self.mesh, SOFTWARE, self.definitions.update)
+
+    @cached_property
+    def attachments(self) -> AttachmentService:
+        from meshnode.features.blobs.service import AttachmentService
+
+        return AttachmentService(self._runtime)
 
     @cached_property
     def table_export(self) -> ExportService:

@@ -23,6 +23,7 @@ from meshnode.errors import REPAIR_ADVICE, StoreError
 from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, site_id_of
+from meshnode.store.blobs import uploads
 from meshnode.store.log import epochs, held
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
@@ -160,5 +161,6 @@ class Engine:
 
 def _begin(context: Context, tx: Tx) -> None:
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
+    uploads.abandon(tx)
     content_retry.index_old_events(context, tx)
     registry.refresh(context, tx)

@@ -117,6 +117,7 @@ class PeerView(View, frozen=True, kw_only=True):
     groups_more: int = 0  # number omitted from `groups`
     reported_ms: int | None = None  # when its signed progress report arrived, if these figures come from one
     via: str = ""  # name of the member that relayed that report
+    blobs_behind: int = 0  # large values and attachments whose content the peer has not confirmed
 
 
 class AdoptedFileView(View, frozen=True, kw_only=True):
@@ -133,6 +134,18 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     done: int = 0
     total: int = 0
     versions: list[str] = []  # changes that wait because devices run different versions of the application
+
+
+class BlobsView(View, frozen=True, kw_only=True):
+    """The content of large values and attachments on this device."""
+
+    stored: int = 0  # complete blobs
+    used_bytes: int = 0  # including downloads in progress
+    quota_bytes: int = 0  # 0: no quota
+    missing: int = 0  # blobs that are still to be downloaded
+    missing_bytes: int = 0
+    waiting_rows: int = 0  # rows that show an earlier version until a large value arrives
+    problem: str = ""  # why a download is not progressing
 
 
 class Status(View, frozen=True, kw_only=True):
@@ -167,6 +180,7 @@ class Status(View, frozen=True, kw_only=True):
     mismatches: list[MismatchView] = []  # how other members' tables differ from this device's
     mismatches_more: int = 0  # number omitted from `mismatches`
     files: list[AdoptedFileView] = []  # adopted databases
+    blobs: BlobsView = BlobsView()
     open_invites: int = 0
     expired_invites: int = 0  # expired unused; removed when the next invite is created
     asking: list[CandidateView] = []  # devices awaiting approval to join

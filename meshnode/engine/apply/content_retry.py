@@ -47,8 +47,8 @@ def index_old_events(context: Context, tx: Tx) -> None:
     """Take up the references that an earlier release logged and ignored, and have their rows updated."""
     if meta.read(tx, _UNINDEXED) is None:
         return
-    for position, table_no, state, event in event_log.with_references(tx):
-        references.add(tx, position, table_no, event)
+    for position, site_no, table_no, state, event in event_log.with_references(tx):
+        references.add(tx, position, site_no, table_no, event)
         if state == event_log.APPLIED:
             waiting_rows.add(tx, table_no, event.key_bytes, [event.rank], None)
     tx.execute("DELETE FROM meshnode_ignored WHERE column_name GLOB ?", (f"*{REFERENCE_SUFFIX}",))

@@ -4,6 +4,7 @@
 file      = "meshnode bundle\\n" frame*         a frame as on a stream: 4 bytes of length, big-endian, then CBOR (§7)
 bundle    = { t:"bundle", v:1, tag: bstr8, site, public_key: bstr32, to: site / null, name, software, scope:[text],
               after: null / [[epoch, no]], holds: { site => { epoch, next, digest } } }        first, at most 64 KiB
+blobs                                                           §22.4, in the form of `introduce` frames
 introduce = { t:"introduce", records:[bstr] }                                         §7, omitted if too large
 asks      = { t:"asks", site, requests:[bstr] }                 unanswered requests to that site: their frames, §8
 open, records, batch, answered                                  §8, numbered from 1; batches may be deflated

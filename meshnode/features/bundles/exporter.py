@@ -16,6 +16,7 @@ from meshnode.engine.delivery.outbox import claimable, stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
+from meshnode.features.bundles import content
 from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.features.bundles.decoder import FEATURES
 from meshnode.features.bundles.peer_cursors import Start, received_positions, start_for, start_for_all
@@ -29,6 +30,7 @@ from meshnode.limits import (
     REQUESTS_PER_PEER,
 )
 from meshnode.model.authorization import RETIRED_HERE
+from meshnode.model.blobs import Blob
 from meshnode.model.site import mesh_tag
 from meshnode.store.delivery import bundles, frontier, inbound, offers, peers, resend_queue
 from meshnode.store.delivery.bundles import ANY, ExportedBundle
@@ -74,11 +76,17 @@ class Plan:
     watermarks: tuple[WatermarkEntry, ...]
     policy_generation: int
     unsendable: frozenset[bytes]  # record ids
+    wants: tuple[Introduce, ...]
+    blobs: tuple[Blob, ...]
+
+    def header(self) -> bytes:
+        """Encode the frames that precede the blobs."""
+        return b"".join(map(encode_bundle_frame, (self.head, *self.wants)))
 
     def opening(self) -> bytes:
-        """Encode everything before the first numbered frame."""
-        parts: list[Frame] = [self.head]
-        if self.introduce:
+        """Encode the frames between the blobs and the first numbered frame."""
+        parts: list[Frame] = []
+        if self.introduce or self.wants or self.blobs:
             parts.append(Introduce(self.introduce))
         parts += [*self.asks, Open(self.epoch, 1)]
         return b"".join(map(encode_bundle_frame, parts))
@@ -130,6 +138,8 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
             watermarks=claimable(context, tx, offered, ()),
             policy_generation=context.policy_generation,
             unsendable=membership.unsendable(context.env.wall_ms(), knows_voids=True),
+            wants=tuple(content.wants_frames(tx)),
+            blobs=tuple(content.blobs_for(context, tx, addressed, offered, whole=not start.cursor)),
         )
 
 

@@ -10,11 +10,13 @@ from meshnode.api.views.bundles import IntakeView
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.errors import BundleError, ProtocolError
+from meshnode.features.bundles import content
 from meshnode.features.bundles.bundle_file import BundleReader, VerifiedBundle
 from meshnode.features.bundles.bundle_format import SCHEMA_SITE, Bundle, BundleRequests
 from meshnode.features.bundles.decoder import Part, decode_part_untrusted
 from meshnode.features.bundles.ingest import ImportStart, Outcome, verify_frame
 from meshnode.limits import BUNDLE_SCHEMA_BYTES, FRONTIER_SITES
+from meshnode.model.blobs import Blob
 from meshnode.model.site import short_text, site_text
 from meshnode.wire.frames import Answered, Batch, Introduce, Open, Records, Watermarks, digest
 from meshnode.wire.stream_state import ReceivedFrame
@@ -37,6 +39,8 @@ class BundleImporter:
     frames: int = 0
     repeated: int = 0
     schema_records: list[tuple[bytes, ...]] = field(default_factory=list)  # read, but not stored yet
+    wants: list[Blob] = field(default_factory=list)  # the blobs that the writer lacks
+    has_content: bool = False
     _ended: bool = False  # watermarks were read, so no numbered frame may follow
     _parts: Iterator[bytes] = field(init=False)
 
@@ -55,7 +59,9 @@ class BundleImporter:
         size = 0
         for data in self._parts:
             part = self._decoded(data)
-            if isinstance(part, Introduce):
+            if isinstance(part, Introduce) and content.is_content(part):
+                self._note_content(part)
+            elif isinstance(part, Introduce):
                 introduction = part.records
             elif isinstance(part, BundleRequests) and part.site == SCHEMA_SITE:
                 size += len(data)
@@ -69,6 +75,20 @@ class BundleImporter:
             else:
                 break
         raise self.fault("its frames are out of order")
+
+    def _note_content(self, frame: Introduce) -> None:
+        self.has_content = True
+        try:
+            self.wants += content.wants_untrusted(frame)
+        except ProtocolError as error:
+            raise self.fault(str(error)) from error
+
+    def content_frames(self) -> Iterator[Introduce]:
+        """Read the frames with blobs again."""
+        for part in map(self._decoded, self.reader.parts() if self.has_content else ()):
+            if not isinstance(part, Introduce):
+                return
+            yield part
 
     def read(self) -> Read | None:
         """Read and verify the next frame. Return None at the end."""

@@ -13,8 +13,9 @@ from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import NotFoundError, ProtocolError, UsageError
-from meshnode.features.bundles import exporter, ingest
+from meshnode.features.bundles import content, exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.features.bundles.content_import import ContentImport
 from meshnode.features.bundles.importer import BundleImporter, Read
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.output_file import check_output_path
@@ -49,8 +50,14 @@ class BundleService:
             plan = await self._runtime.storage.write(
                 lambda engine: exporter.begin(engine.context, site, name=name, software=self._software)
             )
-            await asyncio.to_thread(writer.write, plan.opening())
+            await asyncio.to_thread(writer.write, plan.header())
             pages, throttle = exporter.Pages(plan, wall_ms), _Throttle()
+            for blob, number in ((blob, number) for blob in plan.blobs for number in range(blob.chunks + 1)):
+                read = partial(content.part_frames, blob=blob, number=number, offered=plan.offered, now_ms=wall_ms())
+                await asyncio.to_thread(writer.write, await self._runtime.storage.read(read))
+                if throttle.is_due():
+                    yield _export_view(writer, to, pages)
+            await asyncio.to_thread(writer.write, plan.opening())
             while not pages.done:
                 if frame := await self._runtime.storage.read(pages.step):
                     await asyncio.to_thread(writer.write, frame)
@@ -79,6 +86,11 @@ class BundleService:
                         yield importer.view()
             await self._import_schema_records(importer)
             await self._update_definitions()
+            blobs = ContentImport(self._runtime.storage, importer)
+            while await blobs.step():
+                if throttle.is_due():
+                    yield importer.view()
+            await blobs.finish()
             await self._runtime.peers.ask()
             yield importer.view(done=True)
         finally:

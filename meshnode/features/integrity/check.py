@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.features.integrity.check_blobs import check_blobs
 from meshnode.features.integrity.check_conflicts import check_conflicts
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_log import KeyLookup, check_held, check_log
@@ -75,6 +76,7 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
     check_log(tx, findings, key_of)
     check_held(tx, findings)
     check_conflicts(tx, findings)
+    check_blobs(tx, findings)
     if pending_purges.pending(tx):
         findings.add_difference("", "membership", "revoked events are not fully purged yet: run the node")
         return

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
+from meshnode.model.blobs import Blob
+
 T = TypeVar("T")
 
 DIFFERENCES_NAMED: Final = 100  # further ones are only counted
@@ -35,10 +37,11 @@ class Repairable:
     metered: bool = False  # the counters of held events are wrong
     streams: int = 0  # damaged delivery streams and requests
     files: set[int] = field(default_factory=set)  # adopted files whose rows differ from their base
+    blobs: list[Blob] = field(default_factory=list)  # those with damaged chunks
 
     def __bool__(self) -> bool:
         return any(
-            (self.rows, self.gaps, self.damaged, self.mislabelled, self.watermarks, self.last, self.streams)
+            (self.rows, self.gaps, self.damaged, self.mislabelled, self.watermarks, self.last, self.streams, self.blobs)
         ) or (self.clock or self.counted or self.metered or bool(self.files))
 
     def text(self) -> str:
@@ -50,6 +53,7 @@ class Repairable:
             (len(self.mislabelled), "log entries"),
             (len(self.watermarks), "watermarks"),
             (self.streams, "streams"),
+            (len(self.blobs), "blobs"),
             (len(self.files), "adopted files"),
             (self.clock + bool(self.last) + self.counted + self.metered, "counters"),
         )

@@ -16,6 +16,7 @@ from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_history
 from meshnode.errors import BusyError, CorruptStateError
+from meshnode.features.blobs.damage import discard_damaged
 from meshnode.features.integrity.check_streams import reset_streams
 from meshnode.features.integrity.findings import Repairable
 from meshnode.merge.rows import RowState
@@ -78,6 +79,8 @@ class RepairJob:
         context.counters.next_position = max(context.next_position, found.last + 1)
         meta.write(tx, meta.NEXT_POSITION, context.next_position)
         meta.write_clock(tx, context.clock)
+        for blob in found.blobs:
+            discard_damaged(context, tx, blob)
         if found.streams:
             reset_streams(context, tx)
         if found:

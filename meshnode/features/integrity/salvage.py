@@ -18,7 +18,7 @@ from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError, StoreError
-from meshnode.features.integrity import salvage_adopted
+from meshnode.features.integrity import salvage_adopted, salvage_blobs
 from meshnode.features.integrity.check_conflicts import is_intact
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
 from meshnode.features.integrity.clock_stride import start_stride
@@ -92,7 +92,9 @@ class Rebuilder:
             copied = self._copier.copy_tables(tx)
             self._report.losses += self._copier.create_all(tx, "index") + self._copier.create_all(tx, "view")
         with context.transaction() as tx:
+            salvage_blobs.copy_blobs(context, tx, self._source)
             self._restore_log(context, tx)
+            salvage_blobs.refill_values(context, tx)
             self._restore_tables(context, tx, copied)
             self._restore_conflicts(context, tx)
             self._restore_adoption(context, tx)
@@ -208,6 +210,8 @@ class Rebuilder:
                 "events in the unreadable part of the log: peers resend those they have once the node runs; a write "
                 "that never left this device is lost unless its row survived"
             )
+        if "meshnode_blob_chunks" in self._source.damaged:
+            self._lose("parts of large values or attachments: peers resend those they have once the node runs")
         if tally.own_missing:
             self._lose(
                 f"{pluralize(tally.own_missing, 'event')} of this device whose rows survived: if `meshnode check` "

@@ -18,6 +18,7 @@ from meshnode.engine.delivery import incarnation, session_setup
 from meshnode.engine.delivery.policy import PolicyChange
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import CloseCode, TransportError
+from meshnode.features.blobs.exchange import BlobExchange
 from meshnode.features.clock.monitor import ClockMonitor
 from meshnode.features.discovery.dial_state import Attempt
 from meshnode.features.discovery.peer_discovery import PeerDiscovery
@@ -76,6 +77,7 @@ class Network:
         self.comparisons = comparisons
         self._pairing = pairing
         self._reports = ReportExchange(storage, lambda: self.publishing)
+        self._blobs = BlobExchange(storage)
         self._hooks = Hooks(
             self._started,
             self._greeted,
@@ -122,6 +124,7 @@ class Network:
         )
         await self.membership_changed()
         self._spawn(self._reports.run())
+        self._blobs.start()
         self._finder.start(self._endpoint, self._members(), addresses)
         self._spawn(self._clock.run())
 
@@ -161,6 +164,7 @@ class Network:
         await self.comparisons.stop()
         drivers = [*self._drivers.values(), *self._leaving]  # includes any that connected during the awaits
         await self._endpoint.close(code, reason)
+        await self._blobs.stop()
         await self._background.stop()
         for driver in drivers:
             await driver.stopped()
@@ -322,6 +326,7 @@ class Network:
         driver.publish(self.publishing)
         driver.linked(self._linked_to())  # must be set before the first frame is sent
         self._drivers[link] = driver
+        link.allow_streams(True)  # a blob stream can overtake the peer's hello
         link.on_moved = partial(self._save_inbound_address, driver)
         if link.live:
             driver.start()
@@ -355,6 +360,7 @@ class Network:
         self._peer_states[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
         self._broadcast_links()
         self._reports.connected(driver)
+        self._blobs.connected(driver.link, driver.offered)
         self._moved(driver)
 
     def _save_inbound_address(self, driver: SessionDriver) -> None:

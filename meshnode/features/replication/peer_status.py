@@ -11,6 +11,7 @@ import msgspec
 from meshnode.api.views.common import BehindView, LaggingView, PeerView, WaitResult
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
+from meshnode.features.blobs.outgoing import count_unconfirmed
 from meshnode.features.progress.report_lag import ReportReader
 from meshnode.features.progress.report_store import StoredReport
 from meshnode.features.replication.lag import PeerGroups, lagging_views, peer_groups
@@ -138,10 +139,13 @@ def lagging_groups(mesh: MeshSnapshot) -> list[LaggingView]:
 def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> PeerView:
     tx, row, heard = mesh.tx, mesh.rows.get(member.site), mesh.heard.get(member.site, PeerState())
     note, stuck = heard.stopped or heard.note, bool(heard.stopped)
-    pending, groups = Backlog(), PeerGroups()
+    pending, groups, blobs = Backlog(), PeerGroups(), 0
     try:
         if member.cutoff is None:  # nothing is sent to a retired member
-            wants = offered_to(tx, member.site, heard).scope.contains
+            offered = offered_to(tx, member.site, heard)
+            wants = offered.scope.contains
+            if not mesh.relay_of(member.site):  # progress reports do not cover blobs, so the relay tracks them
+                blobs = count_unconfirmed(tx, member.site, offered, mesh.now_ms)
             pending = backlog(tx, member.site, PATH, wants, mesh.now_ms, heard.links)
             groups = peer_groups(
                 mesh.applied,
@@ -170,6 +174,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         unconfirmed=pending.waiting,
         ahead=_ahead(mesh, member.site, heard) + pending.requests,
         in_flight=pending.staged,
+        blobs_behind=blobs,
         stuck=stuck,
         note=note,
         told_ms=groups.told_ms,
@@ -229,7 +234,7 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
     behind = [
         _behind(view)
         for view in awaited
-        if view.behind or view.unconfirmed or view.ahead or view.stuck or view.site in unsure
+        if view.behind or view.unconfirmed or view.ahead or view.blobs_behind or view.stuck or view.site in unsure
     ]
     reason = ""
     if live_only and not awaited:
@@ -247,6 +252,8 @@ def _behind(view: PeerView) -> BehindView:
         reasons.append(f"{view.unconfirmed} from other members not offered yet")
     if view.ahead:
         reasons.append(f"{view.ahead} incoming groups or responses pending")
+    if view.blobs_behind:
+        reasons.append(f"{view.blobs_behind} large values or attachments not confirmed")
     if not reasons and not view.stuck:
         reasons.append("has not confirmed that it sent everything; run `meshnode status` on that device")
     if view.note:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import PeerView, WaitResult, parse_table
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
 from meshnode.errors import BehindError, NotFoundError
+from meshnode.features.blobs.wanted import unfinished_reason
 from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, peer_views, wait_result
@@ -92,7 +93,10 @@ class ReplicationService:
         result = wait_result(await self.peers(), live_only=live_only)
         if not result.complete:
             return replace(result, reason=self._runtime.not_running_reason())
-        return _with_files(result, await self._unfinished_files())
+        return _with_files(await self._with_blobs(result), await self._unfinished_files())
+
+    async def _with_blobs(self, result: WaitResult) -> WaitResult:
+        return _with_reasons(result, await self._runtime.storage.read(unfinished_reason))
 
     async def has_caught_up(self) -> bool:
         """Return whether this node has everything that one other member has, or is the only member."""
@@ -137,7 +141,7 @@ class ReplicationService:
             unsure |= {
                 site_text(site) for site, each in self._mesh.peer_states.items() if each.linked and each.awaits_backlog
             }
-            result = wait_result(views, live_only=live_only, unsure=unsure)
+            result = await self._with_blobs(wait_result(views, live_only=live_only, unsure=unsure))
             if result.complete and not files:  # for the events that arrived during the check
                 files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
             result, left = _with_files(result, files), end - loop.time()
@@ -153,7 +157,10 @@ class ReplicationService:
 
 def _with_files(result: WaitResult, files: dict[str, str]) -> WaitResult:
     """Make a result incomplete if an adopted file is not current."""
-    reasons = [f"{path} is not current: {reason}" for path, reason in files.items()]
-    return (
-        replace(result, complete=False, reason="; ".join(filter(None, [result.reason, *reasons]))) if files else result
-    )
+    return _with_reasons(result, *(f"{path} is not current: {reason}" for path, reason in files.items()))
+
+
+def _with_reasons(result: WaitResult, *reasons: str) -> WaitResult:
+    """Make a result incomplete if any of the reasons is not empty."""
+    reason = "; ".join(filter(None, [result.reason, *reasons]))
+    return replace(result, complete=False, reason=reason) if any(reasons) else result

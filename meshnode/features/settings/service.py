@@ -14,9 +14,11 @@ from meshnode.features.settings.effective_config import EffectiveConfig, config_
 from meshnode.home.config import POLICY, SETTINGS, Config, policy_of
 from meshnode.home.config_file import FileChange, change_settings, load_parsed_config, replace_settings
 from meshnode.home.directory import Home
+from meshnode.limits import MIB
 from meshnode.model.formatting import quoted
 from meshnode.runtime import row_queries
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.blobs import settings as blob_settings
 
 
 class ConfigSource(Protocol):
@@ -97,9 +99,11 @@ def file_settings(home: Home) -> SettingsService:
 
 
 async def store_policy(runtime: Runtime, config: Config) -> None:
-    """Copy the replication policy from `config` to the database, and apply it to open connections."""
+    """Copy the replication policy and blob settings to the database, and apply them to open connections."""
     from meshnode.engine.delivery.policy import apply_policy  # read-only commands do not load the engine
 
+    blobs = blob_settings.BlobSettings(config.blob_quota_mib * MIB, tuple(config.attachments_on_demand))
+    await runtime.storage.transact(lambda _context, tx: blob_settings.write(tx, blobs))
     policy, linked = policy_of(config), runtime.peers.linked
     change = await runtime.storage.write(lambda engine: apply_policy(engine.context, policy, linked=linked))
     if change.any:

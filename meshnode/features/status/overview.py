@@ -12,6 +12,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.status import file_views
+from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.members.roster import membership_warnings
 from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
@@ -59,6 +60,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         mismatches=mismatches[:MISMATCHES_SHOWN],
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
         files=file_views(tx, home.path),
+        blobs=blobs_view(tx),
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
         asking=invite_management.pending_candidates(tx, mesh.now_ms),

@@ -1,7 +1,7 @@
 """Conversion between Python field values and column values (SSP/1 §2, profile §4).
 
 SSP/1 §2 adds three logical types to CBOR's: timestamps (ISO-8601 text in UTC with a Z), decimals (text) and binary
-(byte strings). Dates, UUIDs and paths are stored as text, and enum members as their values.
+(byte strings). Dates, UUIDs, paths and attachments are stored as text, and enum members as their values.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW
+from meshnode.model.blobs import Attachment
 from meshnode.model.event import Scalar
 from meshnode.store.tables.affinity import Affinity
 
@@ -267,6 +268,18 @@ def _write_path(value: Any) -> str:
     return _write_str(value.as_posix())
 
 
+def _write_attachment(value: Any) -> str:
+    if not isinstance(value, Attachment) or Attachment.parse(str(value)) != value:
+        raise _type_error("an Attachment from add_attachment()", value)
+    return str(value)
+
+
+def _read_attachment(value: Any) -> Attachment:
+    if not isinstance(value, str) or (attachment := Attachment.parse(value)) is None:
+        raise _type_error("Attachment", value)
+    return attachment
+
+
 def _identity(value: Any) -> Any:
     return value
 
@@ -293,5 +306,6 @@ FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool and datetime must pre
     Decimal: FieldCodec("Decimal", "TEXT", _TEXT, _write_decimal, _read_decimal),
     date: _text_codec(date, date.fromisoformat),
     UUID: _text_codec(UUID, UUID),
+    Attachment: FieldCodec("Attachment", "TEXT", _ANY, _write_attachment, _read_attachment, keyable=False),
 }
 SUPPORTED_TYPES_TEXT: Final = ", ".join(kind.name for kind in FIELD_CODECS.values()) + ", Path, Enum"

@@ -6,10 +6,11 @@ up and erased with it. A chunk is verified when it arrives and again each time i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from meshnode.codec.digest import blake3_256
+from meshnode.limits import BLOB_CHUNK_BYTES
 from meshnode.model.blobs import Blob, split_chunks
 from meshnode.store.sqlite.database import Tx
 
@@ -21,6 +22,11 @@ class StoredBlob(NamedTuple):
     blob: Blob
     missing: int  # chunks
     problem: str  # why the missing chunks are not arriving
+
+    @property
+    def missing_bytes(self) -> int:
+        """The size of the missing chunks, at most."""
+        return min(self.missing * BLOB_CHUNK_BYTES, self.blob.size)
 
 
 def find(tx: Tx, blob: Blob) -> StoredBlob | None:
@@ -51,10 +57,15 @@ def put(tx: Tx, blob: Blob, data: bytes) -> None:
     set_missing(tx, number, 0)
 
 
+def listed_digests(tx: Tx, number: int) -> list[bytes]:
+    """Return the digests that are stored for a blob's chunks, without verifying them."""
+    rows = tx.execute("SELECT CAST(digest AS BLOB) FROM meshnode_blob_chunks WHERE blob_no = ? ORDER BY no", (number,))
+    return [digest for (digest,) in rows]
+
+
 def digests(tx: Tx, stored: StoredBlob) -> list[bytes] | None:
     """Return the digests of a blob's chunks, or None if they have not arrived or are damaged."""
-    rows = tx.execute("SELECT CAST(digest AS BLOB) FROM meshnode_blob_chunks WHERE blob_no = ? ORDER BY no", stored[:1])
-    found = [digest for (digest,) in rows]
+    found = listed_digests(tx, stored.no)
     return found if Blob.of_digests(found, stored.blob.size) == stored.blob else None
 
 
@@ -74,16 +85,14 @@ def missing_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
     return sorted(set(range(stored.blob.chunks)).difference(number for (number,) in rows))
 
 
-def put_chunk(tx: Tx, stored: StoredBlob, number: int, digest: bytes, data: bytes) -> None:
-    """Store a chunk that was verified against `digest`, unless it is there or another digest is expected."""
-    added = tx.execute(
-        "UPDATE meshnode_blob_chunks SET data = ? WHERE blob_no = ? AND no = ? AND digest = ?"
-        " AND typeof(data) <> 'blob'",
-        (data, stored.no, number, digest),
-    ).rowcount
-    sql = "UPDATE meshnode_blobs SET missing = missing - ?, problem = '' WHERE no = ? RETURNING missing"
-    if tx.execute(sql, (added, stored.no)).fetchall() == [(0,)]:
-        tx.blobs_touched = True
+def put_chunk(tx: Tx, stored: StoredBlob, number: int, data: bytes) -> bool:
+    """Store a chunk, unless it is there. Return False, and store nothing, if it does not have the expected digest."""
+    sql = "SELECT rowid, typeof(data) = 'blob' FROM meshnode_blob_chunks WHERE blob_no = ? AND no = ? AND digest = ?"
+    found = tx.execute(sql, (stored.no, number, blake3_256(data))).fetchone()
+    if found is not None and not found[1]:
+        tx.execute("UPDATE meshnode_blob_chunks SET data = ? WHERE rowid = ?", (data, found[0]))
+        set_missing(tx, stored.no, stored.missing - 1)
+    return found is not None
 
 
 def read_chunk(tx: Tx, stored: StoredBlob, number: int) -> bytes | None:
@@ -117,12 +126,30 @@ def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
     tx.executemany(sql, [(stored.no, number) for number in numbers])
     tx.execute("DELETE FROM meshnode_blob_chunks WHERE blob_no = ? AND no >= ?", (stored.no, stored.blob.chunks))
     set_missing(tx, stored.no, len(missing_chunks(tx, stored)))
+    tx.blobs_touched = True
 
 
 def set_missing(tx: Tx, number: int, chunks: int) -> None:
     """Record how many of a blob's chunks are missing."""
     tx.execute("UPDATE meshnode_blobs SET missing = ?, problem = '' WHERE no = ?", (chunks, number))
+    tx.blobs_touched |= not chunks
+
+
+def request(tx: Tx, blob: Blob) -> None:
+    """Have a blob downloaded even if its table's attachments are on demand."""
+    tx.execute("UPDATE meshnode_blobs SET requested = 1 WHERE hash = ? AND size = ?", blob)
     tx.blobs_touched = True
+
+
+def set_problem(tx: Tx, blobs: Iterable[Blob], problem: str) -> bool:
+    """Record why missing blobs are not arriving. Return whether that is news for any of them."""
+    sql = "UPDATE meshnode_blobs SET problem = ? WHERE hash = ? AND size = ? AND missing AND problem <> ?"
+    return bool(tx.executemany(sql, [(problem, *blob, problem) for blob in blobs]).rowcount > 0)
+
+
+def any_problem(tx: Tx) -> bool:
+    """Return whether any missing blob is not arriving."""
+    return tx.execute("SELECT 1 FROM meshnode_blobs WHERE missing AND problem <> '' LIMIT 1").fetchone() is not None
 
 
 def known(tx: Tx) -> list[StoredBlob]:

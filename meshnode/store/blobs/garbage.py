@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.store.blobs import holders
 from meshnode.store.sqlite.database import Tx
 
 CHUNKS_PER_STEP: Final = 8
@@ -30,16 +31,28 @@ def collect(tx: Tx, now_ms: int) -> bool:
     if number is None:
         return False
     tx.execute("UPDATE meshnode_blobs SET hash = NULL, missing = 0 WHERE no = ?", (number,))
+    _remove_some(tx, number)
+    return True
+
+
+def remove_abandoned(tx: Tx) -> bool:
+    """Remove part of a blob that has no address and is not being added. This is quicker to find than other garbage."""
+    found = tx.execute("SELECT no FROM meshnode_blobs WHERE hash IS NULL AND NOT kept_until_ms LIMIT 1").fetchone()
+    if found is not None:
+        _remove_some(tx, found[0])
+    return found is not None
+
+
+def _remove_some(tx: Tx, number: int) -> None:
     removed = tx.execute(
         "DELETE FROM meshnode_blob_chunks WHERE rowid IN"
         " (SELECT rowid FROM meshnode_blob_chunks WHERE blob_no = ? LIMIT ?)",
         (number, CHUNKS_PER_STEP),
     ).rowcount
     if removed < CHUNKS_PER_STEP:
-        tx.execute("DELETE FROM meshnode_blob_holders WHERE blob_no = ?", (number,))
+        holders.clear(tx, number)
         tx.execute("UPDATE meshnode_waiting SET blob_no = NULL WHERE blob_no = ?", (number,))
         tx.execute("DELETE FROM meshnode_blobs WHERE no = ?", (number,))
-    return True
 
 
 def _next(tx: Tx, now_ms: int) -> int | None:

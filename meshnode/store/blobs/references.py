@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from meshnode.model.blobs import Attachment, Blob
 from meshnode.model.event import Event
-from meshnode.store.blobs import content
+from meshnode.store.blobs import content, holders
 from meshnode.store.sqlite.database import Tx
 
 
@@ -19,8 +19,9 @@ class Reference(NamedTuple):
     is_attachment: bool
 
 
-def add(tx: Tx, position: int, table_no: int, event: Event) -> None:
+def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Index an event. From now on, the log decides how long its blobs are kept."""
+    tx.execute("DELETE FROM meshnode_blob_refs WHERE position = ?", (position,))
     for each in event.references().values():
         number = content.expect(tx, each.blob)
         tx.execute(
@@ -28,6 +29,8 @@ def add(tx: Tx, position: int, table_no: int, event: Event) -> None:
             (position, number, isinstance(each, Attachment), table_no, event.key_bytes),
         )
         tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE no = ?", (number,))
+        holders.clear(tx, number)  # they may have collected it since
+        holders.add(tx, site_no, [number])
     tx.blobs_touched = True
 
 
@@ -39,6 +42,17 @@ def to_blob(tx: Tx, blob_no: int) -> list[Reference]:
         (blob_no,),
     )
     return [Reference(*row) for row in found]
+
+
+def any_after(tx: Tx, blob_no: int, position: int) -> bool:
+    """Return whether an event after this log position refers to a blob."""
+    sql = "SELECT 1 FROM meshnode_blob_refs WHERE blob_no = ? AND position > ? LIMIT 1"
+    return tx.execute(sql, (blob_no, position)).fetchone() is not None
+
+
+def rows(tx: Tx, blob_no: int) -> list[tuple[int, bytes]]:
+    """Return the table number and key of each row whose events refer to a blob."""
+    return list(tx.execute("SELECT DISTINCT table_no, key FROM meshnode_blob_refs WHERE blob_no = ?", (blob_no,)))
 
 
 def at(tx: Tx, position: int) -> set[Blob]:

@@ -55,6 +55,20 @@ def due(tx: Tx, table_no: int, limit: int) -> list[bytes]:
     return [key for (key,) in tx.execute(sql, (table_no, limit))]
 
 
+def any_due(tx: Tx) -> bool:
+    """Return whether a row of a registered table no longer waits for a missing blob."""
+    sql = (
+        "SELECT 1 FROM meshnode_waiting JOIN meshnode_tables ON no = table_no"  # noqa: S608
+        f" WHERE registered AND ({_BLOCKED}) IS NOT TRUE LIMIT 1"
+    )
+    return tx.execute(sql).fetchone() is not None
+
+
+def wait_for(tx: Tx, blob_no: int) -> bool:
+    """Return whether a row waits for this blob."""
+    return tx.execute("SELECT 1 FROM meshnode_waiting WHERE blob_no = ? LIMIT 1", (blob_no,)).fetchone() is not None
+
+
 def in_transit(tx: Tx) -> list[tuple[int, bytes]]:
     """Return the table number and key of the waiting rows whose content is expected soon."""
     return list(

@@ -66,21 +66,21 @@ def append(tx: Tx, events: Sequence[NewEvent]) -> None:
     bulk.insert(tx, "INSERT INTO meshnode_log", [_row(*each) for each in events])
     event_counts.add(tx, [each[:3] for each in events])
     row_hashes.add(tx, [row_hashes.entry(at, table_no, event.key_bytes) for at, _, table_no, _, event in events])
-    for position, _, table_no, _, event in events:
+    for position, site_no, table_no, _, event in events:
         if event.referring:
-            references.add(tx, position, table_no, event)
+            references.add(tx, position, site_no, table_no, event)
 
 
-def with_references(tx: Tx) -> Iterator[tuple[int, int, int, Event]]:
-    """Scan the log, and yield the position, table, state and event of each readable event that refers to a blob."""
-    sql = "SELECT position, table_no, state, CAST(event AS BLOB) FROM meshnode_log WHERE instr(event, ?)"
-    for position, table_no, state, data in tx.execute(sql, (REFERENCE_SUFFIX.encode(),)):
+def with_references(tx: Tx) -> Iterator[NewEvent]:
+    """Scan the log, and yield each readable event that refers to a blob."""
+    sql = "SELECT position, site_no, table_no, state, CAST(event AS BLOB) FROM meshnode_log WHERE instr(event, ?)"
+    for position, site_no, table_no, state, data in tx.execute(sql, (REFERENCE_SUFFIX.encode(),)):
         try:
             event = parse(data)
         except EnvelopeError:
             continue  # `check` reports damaged events
         if event.referring:
-            yield position, table_no, state, event
+            yield position, site_no, table_no, state, event
 
 
 def of_row(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, Event]]:
@@ -270,6 +270,7 @@ def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: E
         (*_row(position, site_no, table_no, APPLIED, event)[1:6], position),
     )
     row_hashes.add(tx, [row_hashes.entry(position, table_no, event.key_bytes)])
+    references.add(tx, position, site_no, table_no, event)
 
 
 def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[tuple[int, bytes | None]]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import IDENTITY_CHOICE_HINT, AdoptedFileView, Status
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT, AdoptedFileView, BlobsView, Status
 from meshnode.cli import connect, lag_report, mismatch_report
 from meshnode.cli.output import cell, print_one, print_table, printable
 from meshnode.model.formatting import pluralize
@@ -64,6 +64,16 @@ def _print_file(file: AdoptedFileView) -> None:
         print(f"  not current: {printable(file.problem)}")
 
 
+def _print_blobs(blobs: BlobsView) -> None:
+    if blobs.stored or blobs.missing:
+        quota = f" of a quota of {blobs.quota_bytes:,}" if blobs.quota_bytes else ""
+        print(f"large values and attachments: {blobs.stored} stored, {pluralize(blobs.used_bytes, 'byte')}{quota}")
+    if blobs.missing:
+        rows = f", for which {pluralize(blobs.waiting_rows, 'row')} must wait" if blobs.waiting_rows else ""
+        problem = f": {printable(blobs.problem)}" if blobs.problem else ""
+        print(f"  {pluralize(blobs.missing_bytes, 'byte')} to download{rows}{problem}")
+
+
 def _state(status: Status) -> str:
     if not status.running:
         return "not running"
@@ -91,6 +101,7 @@ def _print(status: Status) -> None:
     _print_table_problems(status)
     for file in status.files:
         _print_file(file)
+    _print_blobs(status.blobs)
     conflicts = status.conflicts.certain + status.conflicts.possible
     if conflicts:
         possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""

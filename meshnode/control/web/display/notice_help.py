@@ -72,6 +72,16 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "withheld": NoticeHelp(
         "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."
     ),
+    "blob-damaged": NoticeHelp(
+        "A large value or attachment was damaged", "It is fetched again if a member has it. Check this device's disk."
+    ),
+    "blob-invalid": NoticeHelp(
+        "A member sent wrong content", "It was discarded. If this recurs, run `meshnode check` on that device."
+    ),
+    "blob-no-room": NoticeHelp(
+        "No room for large values or attachments", "Free disk space, or raise the setting `blob_quota_mib`."
+    ),
+    "blob-unsupported": NoticeHelp("A member cannot receive large values or attachments", "Upgrade meshnode there."),
     "partial": NoticeHelp(
         "Rows may be missing earlier writes", "Run `meshnode rehydrate` to request the history from peers."
     ),

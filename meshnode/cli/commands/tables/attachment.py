@@ -1,0 +1,120 @@
+"""Attach a file to a row, or save a row's attachment.
+
+The file is copied into the node's blob store and syncs with the row. The column holds its hash, size and name as text.
+`get` downloads the content first if this device does not have it yet, which needs a running node.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import AsyncIterator
+
+from meshnode.api.column_values import split_key
+from meshnode.api.interface import ATTACHMENT_WAIT_S, Operations
+from meshnode.api.views.blobs import AttachmentProgress
+from meshnode.api.views.common import Values
+from meshnode.cli import connect
+from meshnode.cli.columns import find_table, parse_fields
+from meshnode.cli.global_options import add_global_options
+from meshnode.cli.output import print_result, printable
+from meshnode.cli.progress import progress
+from meshnode.errors import NotFoundError, TransportError, UsageError
+from meshnode.model.blobs import Attachment
+from meshnode.model.formatting import key_text, pluralize, quoted
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    add = _action(actions, "add", "store a file in a column of a row, creating the row if needed")
+    add.add_argument("--file", required=True, metavar="FILE", help="the file to attach")
+    add.add_argument("--name", metavar="NAME", help="the name to record (default: the file's)")
+    get = _action(actions, "get", "write a row's attachment to a file")
+    get.add_argument("--file", required=True, metavar="FILE", help="the file to write, or `-` for standard output")
+    get.add_argument("--force", action="store_true", help="overwrite an existing file")
+    fetch = _action(actions, "fetch", "download a row's attachment to this device")
+    for each in (get, fetch):
+        each.add_argument(
+            "--timeout",
+            type=float,
+            default=ATTACHMENT_WAIT_S,
+            metavar="SECONDS",
+            help="give up after this long without progress (default: %(default)g)",
+        )
+
+
+def _action(
+    actions: argparse._SubParsersAction[argparse.ArgumentParser], name: str, about: str
+) -> argparse.ArgumentParser:
+    parser = actions.add_parser(name, help=about, description=f"{about[0].upper()}{about[1:]}.")
+    parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
+    parser.add_argument("column", metavar="COLUMN", help="the column that holds the attachment")
+    parser.add_argument("fields", metavar="KEY=TEXT|KEY:=JSON", nargs="+", help="the row's key")
+    add_global_options(parser)
+    return parser
+
+
+def run(options: argparse.Namespace) -> int:
+    """Add, save or download the attachment, and describe it."""
+    if options.action == "add":
+        attachment = connect.run(_add(options))
+    else:
+        attachment = connect.read(options, lambda operations: _read(operations, options))
+    if options.action != "get" or options.file != "-":
+        text = f"{printable(quoted(attachment.name))}: {pluralize(attachment.size, 'byte')}, hash {attachment.hash}"
+        print_result(attachment, options.output, text)
+    return 0
+
+
+async def _add(options: argparse.Namespace) -> Attachment:
+    async with connect.open_for_writing(options, "attachment") as operations:
+        table, key = await _locate(operations, options)
+        added = await _follow(operations.import_attachment(options.file, name=options.name), options.file)
+        await operations.put(table, key, {options.column: str(added)})
+        return added
+
+
+async def _read(operations: Operations, options: argparse.Namespace) -> Attachment:
+    table, key = await _locate(operations, options)
+    row = await operations.get(table, key)
+    if row is None:
+        raise NotFoundError(f"table {table!r} has no row {key_text(key)}")
+    value = row.columns.get(options.column)
+    if not isinstance(value, str) or (attachment := Attachment.parse(value)) is None:
+        raise NotFoundError(f"column {quoted(options.column)} of row {key_text(key)} holds no attachment")
+    if options.action == "fetch":
+        return await _follow(operations.fetch_attachment(attachment, timeout_s=options.timeout), attachment.name)
+    if options.file != "-":
+        steps = operations.export_attachment(attachment, options.file, force=options.force, timeout_s=options.timeout)
+        return await _follow(steps, options.file)
+    if sys.stdout.isatty():
+        raise UsageError("cannot write an attachment to a terminal: specify a file or redirect standard output")
+    written = 0
+    async for data in operations.read_attachment(attachment, timeout_s=options.timeout):
+        written += sys.stdout.buffer.write(data)
+    if written != attachment.size:
+        raise TransportError("the node stopped before the attachment was written: try again")
+    return attachment
+
+
+async def _locate(operations: Operations, options: argparse.Namespace) -> tuple[str, Values]:
+    """Return the table's name and the row's key. Mistakes are reported before any content is copied."""
+    table = await find_table(operations, options.table)
+    key, others = split_key(table, parse_fields(options.fields, table))
+    if others:
+        raise UsageError(f"give only the key; {quoted(next(iter(others)))} is not a key column")
+    if options.column not in (column.name for column in table.columns):
+        raise UsageError(f"table {table.table!r} has no column {quoted(options.column)} outside its key")
+    return table.table, key
+
+
+async def _follow(steps: AsyncIterator[AttachmentProgress], name: str) -> Attachment:
+    attachment = None
+    with progress(os.path.basename(name), "bytes") as advance:
+        async for step in steps:
+            advance(step.bytes, step.size or None, step.bytes)
+            attachment = step.attachment
+    if attachment is None:
+        raise TransportError("the node stopped before it had finished: try again")
+    return attachment

@@ -1,0 +1,1 @@
+"""Attachments, and the transfer of blobs between members (profile §22)."""

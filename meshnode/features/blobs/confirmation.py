@@ -1,0 +1,61 @@
+"""Find out which of this node's blobs a peer has, so that `wait` returns only once it is safe to disconnect."""
+
+from __future__ import annotations
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.features.blobs.outgoing import Outgoing, unconfirmed
+from meshnode.features.blobs.streams import Requester
+from meshnode.limits import BLOBS_PER_QUESTION
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.blobs import holders, references
+from meshnode.store.delivery import outbound_stream, resend_queue
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.wire.blob_frames import Holding
+from meshnode.wire.stream_state import PATH
+
+
+async def confirm_blobs(storage: Storage, peer: bytes, offered: PeerFilter, requester: Requester) -> bool:
+    """Ask about the blobs that the peer has not confirmed. Return whether any remain."""
+    newest = storage.engine.context.next_position - 1
+    asked, remaining = await storage.read(lambda tx: _delivered(tx, peer, offered))
+    for start in range(0, len(asked), BLOBS_PER_QUESTION):
+        page = asked[start : start + BLOBS_PER_QUESTION]
+        answers = await requester.ask([each.stored.blob for each in page])
+        done = [each for each, holding in zip(page, answers, strict=True) if Holding.NEEDS not in holding]
+        if done:
+            await storage.transact(lambda context, tx: _record(context, tx, peer, done, newest), peer)  # noqa: B023
+        remaining -= len(done)
+    return remaining > 0
+
+
+def _delivered(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing], int]:
+    """Return the unconfirmed blobs whose events the peer has acknowledged, and the number of all unconfirmed ones.
+
+    Until it has the event, a peer cannot know that it needs the blob.
+    """
+    stream = Stream(peer, SiteNumbers().find(tx, peer) or -1, PATH)
+    blobs = unconfirmed(tx, stream.no, offered, wall_ms())
+    outbound = outbound_stream.read_outbound(tx, stream) if blobs else None
+    if outbound is None:
+        return [], len(blobs)
+    staged = outbound_stream.read_staged(tx, stream, outbound)
+    in_flight = {position for frame in staged for position in frame.items.positions}
+    acknowledged = min(outbound.cursor, outbound.cursor if outbound.offer_cursor is None else outbound.offer_cursor)
+    own = SiteNumbers().find(tx, meta.read_bytes(tx, meta.SITE))
+    return [
+        each
+        for each in blobs
+        if each.position <= (outbound.cursor if each.author_no == own else acknowledged)
+        and each.position not in in_flight
+        and not resend_queue.contains(tx, stream, each.position)
+    ], len(blobs)
+
+
+def _record(context: Context, tx: Tx, peer: bytes, done: list[Outgoing], newest: int) -> None:
+    """Record the answers, except for blobs that a newer event has referred to since the question."""
+    unchanged = (each for each in done if not references.any_after(tx, each.stored.no, newest))
+    holders.add(tx, context.sites.number(tx, peer), (each.stored.no for each in unchanged))

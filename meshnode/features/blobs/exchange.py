@@ -1,0 +1,141 @@
+"""Run the blob tasks of every connection: serving, fetching and confirming (profile §22.3)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.errors import MeshError, ProtocolError, TransportError
+from meshnode.features.blobs.confirmation import confirm_blobs
+from meshnode.features.blobs.fetcher import BlobFetcher
+from meshnode.features.blobs.outgoing import unconfirmed
+from meshnode.features.blobs.server import BlobServer
+from meshnode.features.blobs.streams import Requester
+from meshnode.features.blobs.wanted import UNAVAILABLE, wanted_blobs
+from meshnode.model.blobs import Blob
+from meshnode.net.transport.link import Link
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.blobs import content
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import BackgroundTasks
+from meshnode.wire.frames import FEATURE_BLOBS
+
+UNSUPPORTED: Final = "blob-unsupported"
+UNAVAILABLE_AFTER_S: Final = 5.0  # how long a blob may have no source before it counts as unavailable
+FIRST_RETRY_S: Final = 0.02
+LONGEST_RETRY_S: Final = 2.0
+_RETRY_GROWTH: Final = 1.5
+
+logger = logging.getLogger("meshnode.network")
+
+
+class BlobExchange:
+    """The blob transfers of a running network."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+        self._tasks = BackgroundTasks()
+        self._fetchers: list[BlobFetcher] = []
+        self._claimed: set[Blob] = set()
+        self._sourceless: dict[Blob, float] = {}  # since this time of the event loop
+
+    def start(self) -> None:
+        """Start watching for blobs that cannot be had."""
+        self._tasks.spawn(self._repeat(self._mark_unavailable))
+
+    async def stop(self) -> None:
+        """Stop all transfers."""
+        await self._tasks.stop()
+
+    def connected(self, link: Link, offered: PeerFilter) -> None:
+        """Start the tasks of a link whose hello has arrived. They end with the link."""
+        link.allow_streams(FEATURE_BLOBS in offered.features)
+        self._tasks.spawn(self._run(link, offered))
+
+    async def _run(self, link: Link, offered: PeerFilter) -> None:
+        tasks, fetching, confirming = BackgroundTasks(), Requester(link), Requester(link)
+        server = BlobServer(self._storage, link, offered)
+        fetcher = BlobFetcher(self._storage, link.site, fetching, self._claimed)
+        self._fetchers.append(fetcher)
+        if FEATURE_BLOBS in offered.features:
+            confirm = partial(confirm_blobs, self._storage, link.site, offered, confirming)
+            tasks.spawn(self._repeat(partial(_recovering, link, fetching, fetcher.round)))
+            tasks.spawn(self._repeat(partial(_recovering, link, confirming, confirm)))
+        else:
+            tasks.spawn(self._warn_unsupported(link.site, offered))
+        try:
+            with suppress(TransportError):
+                while True:
+                    tasks.spawn(server.serve(await link.accept_stream()))
+        finally:
+            self._fetchers.remove(fetcher)
+            await tasks.stop()
+
+    async def _repeat(self, work: Callable[[], Awaitable[bool]]) -> None:
+        """Run `work` whenever the blobs change, and at growing intervals while it returns True."""
+        retry_s = FIRST_RETRY_S
+        while True:
+            version = self._version()
+            try:
+                unfinished = await work()
+            except MeshError as error:
+                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="transferring blobs", reason=str(error))
+                unfinished, retry_s = True, LONGEST_RETRY_S
+            await asyncio.sleep(FIRST_RETRY_S)  # lets changes accumulate
+            with suppress(TimeoutError):
+                async with asyncio.timeout(retry_s if unfinished else None):
+                    await self._changed_from(version)
+            retry_s = min(retry_s * _RETRY_GROWTH, LONGEST_RETRY_S) if version == self._version() else FIRST_RETRY_S
+
+    def _version(self) -> tuple[int, int]:
+        context = self._storage.engine.context
+        return context.blob_changes, context.policy_generation
+
+    async def _changed_from(self, version: tuple[int, int]) -> None:
+        while self._version() == version:
+            await ChangeNotifier.wait(self._storage.changed.listen(), None)
+
+    async def _mark_unavailable(self) -> bool:
+        """Record which blobs no connected peer can supply. Return whether any others are wanted."""
+        hopeful = [each.blob for each in await self._storage.read(wanted_blobs) if not each.problem]
+        now = asyncio.get_running_loop().time()
+        self._sourceless = {
+            blob: self._sourceless.get(blob, now)
+            for blob in hopeful
+            if not any(blob in fetcher.available for fetcher in self._fetchers)
+        }
+        if overdue := [blob for blob, since in self._sourceless.items() if now - since >= UNAVAILABLE_AFTER_S]:
+            await self._storage.transact(lambda _context, tx: content.set_problem(tx, overdue, UNAVAILABLE))
+        return bool(hopeful)
+
+    async def _warn_unsupported(self, peer: bytes, offered: PeerFilter) -> None:
+        """Record a notice once there is a blob that this peer would receive if it could."""
+        while True:
+            version = self._version()
+            if await self._storage.read(lambda tx: unconfirmed(tx, None, offered, wall_ms())):
+                break
+            await self._changed_from(version)
+        text = (
+            "this device runs a release without large values and attachments, so it shows an earlier value or NULL "
+            "in their place: upgrade it, and they will arrive"
+        )
+        await self._storage.transact(lambda context, tx: context.record_notice(tx, UNSUPPORTED, peer, text), peer)
+
+
+async def _recovering(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:
+    """Run `work`. After a failure, start again on a new stream, or close the link if the peer broke the protocol."""
+    try:
+        return await work()
+    except MeshError as error:
+        requester.reset()
+        if isinstance(error, ProtocolError):
+            link.close(error.code, str(error))
+        elif not isinstance(error, TransportError):
+            raise
+        return True

@@ -1,0 +1,97 @@
+"""Download the wanted blobs that one peer has. Each chunk is committed by itself, so a kill loses almost nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from meshnode.errors import MalformedError, NoRoomError, TransportError
+from meshnode.features.blobs import parts
+from meshnode.features.blobs.streams import Requester
+from meshnode.features.blobs.wanted import wanted_blobs
+from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, PARTS_PER_REQUEST
+from meshnode.model.blobs import Blob
+from meshnode.runtime.storage import Storage
+from meshnode.util.tasks import cancel_and_wait
+from meshnode.wire.blob_frames import Get, Holding
+
+REPLAN_S: Final = 0.5  # how long downloads continue before a newer, more urgent blob may overtake them
+DISTRUST_S: Final = 60.0  # how long a peer is not asked for a blob after it sent a wrong part of it
+
+
+class BlobFetcher:
+    """Fetches from one peer. `claimed` has the blobs that any fetcher is downloading, so that each arrives once."""
+
+    def __init__(self, storage: Storage, peer: bytes, requester: Requester, claimed: set[Blob]) -> None:
+        self.available: set[Blob] = set()
+        """The wanted blobs that the peer can supply."""
+        self._storage = storage
+        self._peer = peer
+        self._requester = requester
+        self._claimed = claimed
+        self._distrusted: dict[Blob, float] = {}  # until this time of the event loop
+        self._planned = (0, 0.0)  # the store's `blob_changes` and the time when the round began
+        self._stored_any = False
+
+    async def round(self) -> bool:
+        """Download what the peer has. Return whether any blobs were wanted."""
+        now = asyncio.get_running_loop().time()
+        self._planned, self._stored_any = (self._storage.engine.context.blob_changes, now), False
+        self._distrusted = {blob: until for blob, until in self._distrusted.items() if until > now}
+        wanted = [each.blob for each in await self._storage.read(wanted_blobs)]
+        candidates = [blob for blob in wanted if blob not in self._distrusted]
+        self.available.intersection_update(candidates)
+        for start in range(0, len(candidates), BLOBS_PER_QUESTION):
+            page = candidates[start : start + BLOBS_PER_QUESTION]
+            answers = zip(page, await self._requester.ask(page), strict=True)
+            served = [blob for blob, holding in answers if Holding.SERVES in holding]
+            self.available = self.available.difference(page).union(served)
+            for blob in served:
+                if self._is_outdated():
+                    return True
+                if blob not in self._claimed:
+                    await self._download(blob)
+        return bool(wanted)
+
+    def _is_outdated(self) -> bool:
+        changes, begun = self._planned
+        changed = self._stored_any and changes != self._storage.engine.context.blob_changes
+        return changed and asyncio.get_running_loop().time() - begun > REPLAN_S
+
+    async def _download(self, blob: Blob) -> None:
+        self._claimed.add(blob)
+        try:
+            missing = await self._storage.transact(partial(parts.missing_parts, blob=blob), self._peer)
+            for start in range(0, len(missing), PARTS_PER_REQUEST):
+                if start and self._is_outdated():
+                    break
+                await self._receive(blob, missing[start : start + PARTS_PER_REQUEST])
+        except (NoRoomError, MalformedError) as error:
+            self._requester.reset()
+            if isinstance(error, MalformedError):
+                self._distrusted[blob] = asyncio.get_running_loop().time() + DISTRUST_S
+                self.available.discard(blob)
+            await self._storage.transact(partial(parts.record_failure, self._peer, blob, error), self._peer)
+        finally:
+            self._claimed.discard(blob)
+
+    async def _receive(self, blob: Blob, numbers: Sequence[int]) -> None:
+        """Store each part while the next arrives."""
+        await self._requester.request(Get(blob, numbers))
+        storing: asyncio.Future[None] | None = None
+        try:
+            for part in numbers:
+                data = await self._requester.answer_untrusted(BLOB_CHUNK_BYTES)
+                if storing is not None:
+                    await storing
+                if not data:
+                    raise TransportError("the peer no longer serves the blob")
+                job = partial(parts.store_part_untrusted, self._peer, blob, part, data)
+                storing = asyncio.ensure_future(self._storage.transact(job, self._peer))
+            if storing is not None:
+                await storing
+            self._stored_any = True
+        finally:
+            await cancel_and_wait(storing)

@@ -1,0 +1,71 @@
+"""Decide which blobs a peer may receive, and which it may still lack. A blob follows the events that refer to it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.features.blobs.wanted import needed_blobs
+from meshnode.model.blobs import Blob
+from meshnode.store.blobs import content, holders, references, waiting_rows
+from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.wire.blob_frames import Holding
+
+
+class Outgoing(NamedTuple):
+    """A stored blob that a peer may receive."""
+
+    stored: StoredBlob
+    position: int  # of the newest such event that refers to it
+    author_no: int  # of that event
+
+
+def servable(tx: Tx, blob: Blob, allowed: TableFilter) -> StoredBlob | None:
+    """Return a blob if it is complete and an event that the filter allows refers to it, or None."""
+    stored = content.find(tx, blob)
+    if stored is None or stored.missing:
+        return None
+    return stored if any(allowed(each.table_no, each.physical) for each in references.to_blob(tx, stored.no)) else None
+
+
+def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
+    """Answer a peer's question about blobs."""
+    numbers = [stored.no for blob in blobs if (stored := content.find(tx, blob))]
+    needed = {each.blob for each in needed_blobs(tx, numbers)}
+
+    def holding(blob: Blob) -> Holding:
+        if (stored := servable(tx, blob, allowed)) is None:
+            return Holding.NEEDS if blob in needed else Holding.NONE
+        return Holding.SERVES | Holding.NEEDS if waiting_rows.wait_for(tx, stored.no) else Holding.SERVES
+
+    return bytes(map(holding, blobs))
+
+
+def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -> list[Outgoing]:
+    """Return the blobs that a peer may receive and is not known to have, oldest first. None stands for a new peer."""
+    if not references.exist(tx):
+        return []
+    allowed, found = TableFilter.read(tx, offered, now_ms), {}
+    rows = tx.execute(
+        "SELECT no, hash, size, position, log.site_no, log.table_no, physical FROM meshnode_blobs"
+        " CROSS JOIN meshnode_blob_refs ON blob_no = no CROSS JOIN meshnode_log AS log USING (position)"
+        " WHERE NOT missing AND NOT EXISTS (SELECT 1 FROM meshnode_blob_holders AS holder"
+        "  WHERE blob_no = no AND holder.site_no = ?)"
+        " ORDER BY position",
+        (site_no,),
+    )
+    for no, hash_, size, position, author_no, table_no, physical in rows:
+        if allowed(table_no, physical):
+            found[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, ""), position, author_no)
+    return list(found.values())
+
+
+def count_unconfirmed(tx: Tx, site: bytes, offered: PeerFilter, now_ms: int) -> int:
+    """Count the blobs that a peer has yet to confirm. A release without blobs never will, so it has none."""
+    site_no = SiteNumbers().find(tx, site) if references.exist(tx) else None
+    if site_no is None or not holders.is_supported(tx, site_no):
+        return 0
+    return len(unconfirmed(tx, site_no, offered, now_ms))

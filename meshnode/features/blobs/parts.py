@@ -1,0 +1,83 @@
+"""Read, verify and store the parts in which a blob travels, on a connection or in a bundle."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING, Final
+
+from meshnode.codec.digest import DIGEST_BYTES
+from meshnode.errors import MalformedError, NoRoomError
+from meshnode.limits import FREE_DISK_BYTES, MIB
+from meshnode.model.blobs import Blob
+from meshnode.store.blobs import content, holders, references, settings
+from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.log import notices
+from meshnode.store.sqlite.database import Tx
+from meshnode.wire.blob_frames import DIGESTS
+
+if TYPE_CHECKING:  # read-only commands do not load the engine
+    from meshnode.engine.core.context import Context
+
+NO_ROOM: Final = "blob-no-room"
+WRONG_CONTENT: Final = "blob-invalid"
+_NO_ROOM_PROBLEM: Final = "the blob quota or the disk is full: see `meshnode notices`"
+_VALUE_COPIES: Final = 4  # the blob and its table cell, and for an adopted file also the base row and the file
+
+
+def check_disk(context: Context, size: int) -> None:
+    """Raise NoRoomError unless the disk can take this many bytes and still has room for rows."""
+    free = shutil.disk_usage(context.db.path.parent).free
+    if free - size < FREE_DISK_BYTES:
+        raise NoRoomError(
+            f"the disk has {free // MIB:,} MiB free, and {-(-(size + FREE_DISK_BYTES) // MIB):,} MiB are needed to "
+            "store a large value or attachment: make room"
+        )
+
+
+def missing_parts(context: Context, tx: Tx, blob: Blob) -> list[int]:
+    """Return the parts to request, in order. Raises NoRoomError if the quota or the disk cannot take them."""
+    stored = content.find(tx, blob)
+    if stored is None or not stored.missing:
+        return []
+    is_value = not all(each.is_attachment for each in references.to_blob(tx, stored.no))
+    check_disk(context, stored.missing_bytes + (blob.size * (_VALUE_COPIES - 1) if is_value else 0))
+    chunks = [number + 1 for number in content.missing_chunks(tx, stored)]
+    if content.digests(tx, stored) is not None:
+        return chunks
+    settings.check_quota(tx, blob.size)
+    return [DIGESTS, *chunks]
+
+
+def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, context: Context, tx: Tx) -> None:
+    """Store a part, unless the blob is complete or gone. Raises MalformedError if it does not match the address."""
+    stored = content.find(tx, blob)
+    if stored is None or not stored.missing:
+        return
+    if part == DIGESTS:
+        digests = [data[at : at + DIGEST_BYTES] for at in range(0, len(data), DIGEST_BYTES)]
+        valid = len(data) == blob.chunks * DIGEST_BYTES and Blob.of_digests(digests, blob.size) == blob
+        if valid:
+            content.put_digests(tx, stored, digests)
+    else:
+        valid = len(data) == blob.chunk_size(part - 1) and content.put_chunk(tx, stored, part - 1, data)
+    if not valid:
+        raise MalformedError(f"part {part} of blob {blob.hash.hex()[:16]} does not match its hash")
+    holders.add(tx, context.sites.number(tx, peer), [stored.no])
+    if content.has(tx, blob) and not content.any_problem(tx):
+        notices.end(tx, NO_ROOM)
+
+
+def read_part(tx: Tx, stored: StoredBlob, part: int) -> bytes | None:
+    """Return a verified part, or None if it is missing or damaged."""
+    if part != DIGESTS:
+        return content.read_chunk(tx, stored, part - 1)
+    digests = content.digests(tx, stored)
+    return None if digests is None else b"".join(digests)
+
+
+def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError, context: Context, tx: Tx) -> None:
+    """Record why a blob was not stored. Its rows keep waiting, and all others sync as usual."""
+    if isinstance(error, MalformedError):
+        context.record_notice(tx, WRONG_CONTENT, peer, f"{error}; it was discarded and is requested again")
+    elif content.set_problem(tx, [blob], _NO_ROOM_PROBLEM):
+        context.record_notice(tx, NO_ROOM, None, str(error))

@@ -1,0 +1,75 @@
+"""Answer a peer's requests on the blob streams that it opens (profile §22.3)."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.errors import ProtocolError, TransportError
+from meshnode.features.blobs import outgoing, parts, streams
+from meshnode.features.blobs.damage import discard_damaged
+from meshnode.model.blobs import Blob
+from meshnode.net.transport.interface import SideStream
+from meshnode.net.transport.link import Link
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.tasks import cancel_and_wait
+from meshnode.wire.blob_frames import REQUEST_BYTES, Ask, Get, decode_request_untrusted
+
+
+class BlobServer:
+    """Serves one peer. Scope and policy are applied to every part, so a change also stops a transfer in progress."""
+
+    def __init__(self, storage: Storage, link: Link, offered: PeerFilter) -> None:
+        self._storage = storage
+        self._link = link
+        self._offered = offered
+
+    async def serve(self, stream: SideStream) -> None:
+        """Answer requests until the stream ends."""
+        try:
+            with suppress(TransportError):
+                await self._answer_all(stream)
+        finally:
+            if not self._link.closed:
+                stream.abort()
+
+    async def _answer_all(self, stream: SideStream) -> None:
+        try:
+            while True:
+                request = decode_request_untrusted(await streams.receive_untrusted(stream, REQUEST_BYTES))
+                if isinstance(request, Ask):
+                    await streams.send(stream, await self._holdings(request))
+                else:
+                    await self._send_parts(stream, request)
+        except ProtocolError as error:
+            self._link.close(error.code, str(error))
+
+    async def _holdings(self, request: Ask) -> bytes:
+        return await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._allowed(tx)))
+
+    async def _send_parts(self, stream: SideStream, request: Get) -> None:
+        """Send each part while the next is read."""
+        reads = (asyncio.ensure_future(self._part(request.blob, part)) for part in request.parts)
+        reading = next(reads, None)
+        try:
+            while reading is not None:
+                data = await reading
+                reading = next(reads, None)
+                await streams.send(stream, data)
+        finally:
+            await cancel_and_wait(reading)
+
+    async def _part(self, blob: Blob, part: int) -> bytes:
+        def read(tx: Tx) -> bytes | None:
+            stored = outgoing.servable(tx, blob, self._allowed(tx))
+            return b"" if stored is None else parts.read_part(tx, stored, part)
+
+        data = await self._storage.read(read)
+        if data is None:
+            await self._storage.transact(lambda context, tx: discard_damaged(context, tx, blob), self._link.site)
+        return data or b""
+
+    def _allowed(self, tx: Tx) -> TableFilter:
+        return TableFilter.read(tx, self._offered, wall_ms())

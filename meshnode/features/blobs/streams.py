@@ -1,0 +1,78 @@
+"""Length-prefixed messages on a side stream, and the requesting end of a blob stream (profile §22.3)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from meshnode.codec.framing import PREFIX_BYTES
+from meshnode.errors import CloseCode, ProtocolError, TransportError
+from meshnode.limits import BLOB_SILENCE_S
+from meshnode.model.blobs import Blob
+from meshnode.net.transport.interface import SideStream
+from meshnode.net.transport.link import Link
+from meshnode.wire.blob_frames import Ask, Get, Holding
+
+_KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS
+
+
+async def send(stream: SideStream, data: bytes) -> None:
+    """Send one message."""
+    await stream.write(len(data).to_bytes(PREFIX_BYTES) + data)
+
+
+async def receive_untrusted(stream: SideStream, most: int, deadline: asyncio.Timeout | None = None) -> bytes:
+    """Return the next message. Raises TransportError at the end of the stream. Any bytes postpone the `deadline`."""
+    length = int.from_bytes(await _read_exactly(stream, PREFIX_BYTES, deadline))
+    if length > most:
+        raise ProtocolError(f"a message of {length} bytes on a blob stream exceeds {most}", CloseCode.LIMIT)
+    return await _read_exactly(stream, length, deadline)
+
+
+async def _read_exactly(stream: SideStream, count: int, deadline: asyncio.Timeout | None) -> bytes:
+    pieces, loop = [], asyncio.get_running_loop()
+    while count:
+        if not (piece := await stream.read(count)):
+            raise TransportError("the blob stream ended")
+        pieces.append(piece)
+        count -= len(piece)
+        if deadline is not None and (deadline.when() or 0) - loop.time() < BLOB_SILENCE_S / 2:
+            deadline.reschedule(loop.time() + BLOB_SILENCE_S)
+    return b"".join(pieces)
+
+
+class Requester:
+    """Sends requests to a peer, on a stream that is opened when needed. Methods raise TransportError."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._stream: SideStream | None = None
+
+    async def ask(self, blobs: Sequence[Blob]) -> list[Holding]:
+        """Return what the peer says about each blob."""
+        await self.request(Ask(blobs))
+        answer = await self.answer_untrusted(len(blobs))
+        if len(answer) != len(blobs):
+            raise ProtocolError("the answer to blob-ask has the wrong length")
+        return [Holding(flags & _KNOWN_FLAGS.value) for flags in answer]
+
+    async def request(self, request: Ask | Get) -> None:
+        """Send a request. All its answers must be read, or `reset` called, before the next."""
+        self._stream = self._stream or await self._link.open_stream()
+        await send(self._stream, request.encode())
+
+    async def answer_untrusted(self, most: int) -> bytes:
+        """Return the next answer. A silent peer must not keep a blob from being fetched elsewhere."""
+        assert self._stream is not None
+        try:
+            async with asyncio.timeout(BLOB_SILENCE_S) as deadline:
+                return await receive_untrusted(self._stream, most, deadline)
+        except TimeoutError:
+            raise TransportError("the peer does not answer on its blob stream") from None
+
+    def reset(self) -> None:
+        """Abandon the current request. The next one opens a new stream."""
+        stream, self._stream = self._stream, None
+        if stream is not None and not self._link.closed:
+            stream.abort()

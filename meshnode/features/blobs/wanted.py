@@ -1,0 +1,86 @@
+"""Decide which missing blobs this node downloads, and which of them `wait` waits for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from meshnode.api.views.common import BlobsView
+from meshnode.model.blobs import Blob, reference_in
+from meshnode.model.formatting import pluralize
+from meshnode.store.blobs import references, settings, waiting_rows
+from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.delivery import policies
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
+from meshnode.store.tables import row_states
+from meshnode.store.tables.value_lookup import lookup_values
+
+UNAVAILABLE: Final = "no connected member has the content"
+
+
+def wanted_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
+    """Return the blobs to download: first those that rows wait for, then those requested, then the newest.
+
+    Replaced values are included, so that history and reverts work on every device. `only` selects blobs by number.
+    """
+    if tx.execute("SELECT 1 FROM meshnode_blobs WHERE missing LIMIT 1").fetchone() is None:
+        return []
+    policy, chosen = policies.read(tx), settings.read(tx)
+    known = TableNumbers().known(tx)
+    tables = [each for each in known if policy.days(each.table_class) and policy.scope.contains(each.schema, each.name)]
+    eager = [each for each in tables if not chosen.is_on_demand(each.schema, each.name)]
+    found = tx.execute(
+        "SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE missing"  # noqa: S608  # only numbers
+        + ("" if only is None else f" AND no IN ({_listed(only)})")
+        + f" AND EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = no"  # noqa: S608
+        f"  AND +table_no IN ({_listed([each.no for each in tables])})"
+        f"  AND (requested OR NOT attachment OR +table_no IN ({_listed([each.no for each in eager])})))"
+        " ORDER BY EXISTS (SELECT 1 FROM meshnode_waiting WHERE blob_no = no) DESC, requested DESC, no DESC"
+    )
+    return [StoredBlob(no, Blob(hash_, size), missing, problem) for no, hash_, size, missing, problem in found]
+
+
+def needed_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
+    """Return the wanted blobs, without those that cannot be had and that only history refers to."""
+    return [each for each in wanted_blobs(tx, only) if not each.problem or _is_current(tx, each)]
+
+
+def blobs_view(tx: Tx) -> BlobsView:
+    """Summarize the blob store."""
+    needed = needed_blobs(tx)
+    stored = tx.execute("SELECT count(*) FROM meshnode_blobs WHERE hash NOT NULL AND NOT missing").fetchone()[0]
+    return BlobsView(
+        stored=stored,
+        used_bytes=settings.used_bytes(tx),
+        quota_bytes=settings.read(tx).quota_bytes,
+        missing=len(needed),
+        missing_bytes=sum(each.missing_bytes for each in needed),
+        waiting_rows=waiting_rows.count(tx),
+        problem=_problem(needed),
+    )
+
+
+def unfinished_reason(tx: Tx) -> str:
+    """Return why this node's large values and attachments are not complete, or an empty string."""
+    if needed := needed_blobs(tx):
+        size, problem = pluralize(sum(each.missing_bytes for each in needed), "byte"), _problem(needed)
+        return f"{size} of large values or attachments have not arrived{f' ({problem})' if problem else ''}"
+    return "some large values are not in their rows yet" if waiting_rows.any_due(tx) else ""
+
+
+def _problem(blobs: Sequence[StoredBlob]) -> str:
+    return next((each.problem for each in blobs if each.problem), "")
+
+
+def _is_current(tx: Tx, stored: StoredBlob) -> bool:
+    """Return whether a row has the blob as its present value, or waits for it."""
+    if waiting_rows.wait_for(tx, stored.no):
+        return True
+    states = filter(None, (row_states.get(tx, *row) for row in references.rows(tx, stored.no)))
+    values = (value for state in states for value in lookup_values(tx, SiteNumbers(), state.columns).values())
+    return any(found.blob == stored.blob for found in map(reference_in, values) if found is not None)
+
+
+def _listed(numbers: Sequence[int | None]) -> str:
+    return ", ".join(map(str, numbers))
