@@ -475,7 +475,8 @@ class Operations:
     async def set_online(self, online: bool) -> None:
         """Stop or restart all networking. Local reads and writes continue while the node is offline.
 
-        Raises NotFoundError if the node is not running.
+        Raises NotFoundError if the node is not running. Going online raises UsageError if the node was started with the
+        setting `enabled` false.
         """
 
     @operation("reconcile", raises=(NotFoundError, TransportError, BusyError))

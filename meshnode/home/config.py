@@ -10,7 +10,7 @@ from typing import Annotated, Any, get_args, get_type_hints
 
 import msgspec
 
-from meshnode.errors import ConfigError, MeshError, ProtocolError
+from meshnode.errors import ConfigError, MeshError, ProtocolError, UsageError
 from meshnode.limits import LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
 from meshnode.model.policy import Policy
 from meshnode.model.scope import Scope
@@ -18,6 +18,8 @@ from meshnode.net.host.wifi_policy import WifiPolicy
 
 PORT_MAX = 65535
 REPLAY_BUDGET_DAYS = 90  # maximum (NEOTH)
+DISABLED = "the mesh is disabled on this device"
+ENABLE_HINT = "run `meshnode config set enabled true` and restart the node"
 SHOWN_CHARACTERS = 60  # of a value quoted in an error
 # The settings of the `policy` command: what replicates, and on which networks the node announces itself.
 WIFI_POLICY = (
@@ -46,6 +48,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     stored settings.
     """
 
+    enabled: Annotated[  # NEOTH
+        bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")
+    ] = True
     name: Annotated[str, _at_start("device name shown to other members; empty uses the host name")] = ""
     port: Annotated[
         int, msgspec.Meta(ge=0, le=PORT_MAX), _at_start("UDP port; 0 uses the port chosen when the node was created")
@@ -155,6 +160,12 @@ def with_settings(config: Config, values: Mapping[str, Any]) -> Config:
         if fault is not None:
             raise ConfigError(fault)
     return msgspec.structs.replace(config, **values)
+
+
+def require_enabled(config: Config) -> None:
+    """Raise UsageError if the `enabled` setting forbids using the network."""
+    if not config.enabled:
+        raise UsageError(f"{DISABLED}: {ENABLE_HINT}")
 
 
 def policy_of(config: Config) -> Policy:

@@ -28,7 +28,7 @@ from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home import location
 from meshnode.home.app_home import app_home
-from meshnode.home.config import Config
+from meshnode.home.config import Config, require_enabled
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
@@ -158,10 +158,14 @@ class Node(LocalNode):
         await self._runtime.closing.wait()
 
     async def set_online(self, online: bool) -> None:
-        """Stop or restart all networking. Local reads and writes continue while the node is offline."""
+        """Stop or restart all networking. Local reads and writes continue while the node is offline.
+
+        Going online raises UsageError if the node was started with the setting `enabled` false.
+        """
         self.refuse_ended()
         async with self._mesh.lock:
             if online and self._network is None:
+                require_enabled(self._mesh.settings.config)
                 await self._connect()
             elif not online:
                 await self._disconnect()
@@ -209,6 +213,7 @@ class Node(LocalNode):
     async def _join(self) -> None:
         from meshnode.features.pairing.invite_join import join  # needed only for the first start
 
+        require_enabled(self._options.settings_of(self.home) or self.home.config)
         await asyncio.to_thread(self.home.prepare)
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
         name = self._options.settings.get("name", self.home.config.name)
@@ -263,7 +268,7 @@ class Node(LocalNode):
         await self._services.adoption.start()
         self._services.definitions.attach()
         await self._services.definitions.update()
-        if online:
+        if online and config.enabled:
             await self._connect()
         self._start_tasks()
         if self._network is not None and not self._mesh.settings.publishing:  # profile §8.8

@@ -90,8 +90,7 @@ class Services:
     def definitions(self) -> DefinitionService:
         from meshnode.features.definitions.service import DefinitionService
 
-        runtime = self._runtime
-        return DefinitionService(runtime, lambda: self.mesh.settings.config if runtime.running else runtime.home.config)
+        return DefinitionService(self._runtime, lambda: self.mesh.config)
 
     @cached_property
     def table_details(self) -> TableDetailService:

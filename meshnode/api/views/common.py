@@ -140,7 +140,8 @@ class Status(View, frozen=True, kw_only=True):
 
     running: bool
     reachable: bool = True  # False if it runs in an application without a control socket: connections are unknown
-    online: bool = True  # False after `set_online(False)`
+    enabled: bool = True  # the `enabled` setting in effect
+    online: bool = True  # False after `set_online(False)`, or if not enabled
     site: str
     short: str
     name: str

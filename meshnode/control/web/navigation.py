@@ -31,7 +31,7 @@ def state_of(status: Status) -> State:
     if not status.publishing:
         return State("bad", "sending paused")
     if not status.online:
-        return State("warn", "offline")
+        return State("warn", "offline" if status.enabled else "disabled")
     if any(peer.stuck for peer in peers):
         return State("bad", f"{linked} of {len(peers)} connected, stalled")
     if any(file.problem for file in status.files):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from meshnode.features.discovery.dial_state import DialReason
-from meshnode.home.config import Config
+from meshnode.home.config import DISABLED, Config
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.addresses import Address
@@ -71,9 +71,9 @@ def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapsho
 
 
 async def browse_once(config: Config, seconds: float, mesh: MeshKeys = NO_MESH_KEYS) -> DiscoverySnapshot:
-    """Browse for `seconds` without announcing. Sends nothing if mDNS is disabled."""
-    if not config.mdns_enabled:
-        return DiscoverySnapshot(OFF, select_interfaces(config), deaf=MDNS_OFF)
+    """Browse for `seconds` without announcing. Sends nothing if mDNS or the mesh is disabled."""
+    if not (config.enabled and config.mdns_enabled):
+        return DiscoverySnapshot(OFF, select_interfaces(config), deaf=MDNS_OFF if config.enabled else DISABLED)
     discovery = Discovery(
         None,
         open_attestation=attestation_opener(mesh.mesh_id, mesh.key_of),

@@ -10,6 +10,7 @@ from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
+from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 
@@ -98,6 +99,7 @@ class LinkFacts:
     peers: tuple[Reachability, ...] = ()  # addresses from the `peers` setting
     retired: bool = False  # this device is retired
     reachable: bool = True  # False if the node runs in an application without a control socket
+    enabled: bool = True
 
 
 async def probe_links(context: DiagnosticContext) -> LinkFacts:
@@ -105,6 +107,8 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
     status = await context.status()
     if not status.reachable:
         return LinkFacts(True, reachable=False)
+    if not status.enabled:
+        return LinkFacts(context.running, enabled=False)
     if not context.running:
         others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
         return LinkFacts(False, members=tuple(others))
@@ -127,6 +131,8 @@ def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     """Report each unreachable peer with the dialer's reason."""
     if not facts.reachable:
         return passed("links", "not checked, because the node runs in an application without a control socket")
+    if not facts.enabled:
+        return [warned("links", DISABLED, f"to sync, {ENABLE_HINT}")]
     if not facts.running:
         return passed("links", f"the node is not running; not connecting to {pluralize(len(facts.members), 'peer')}")
     if not facts.online:

@@ -200,7 +200,7 @@ _PORT_TAKEN = (
 
 def _bound(facts: PortFacts) -> list[FindingView]:
     if not facts.online:
-        return passed("port", "not bound, because this node was set offline")
+        return passed("port", "not bound, because this node is offline")
     if facts.bound != facts.port and facts.port:
         found = f"UDP port {facts.port} was taken, so the node listens on {facts.bound} until it restarts"
         return [warned("port", found, _PORT_TAKEN)]

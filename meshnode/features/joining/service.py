@@ -102,8 +102,7 @@ class JoinService:
         assert key is not None
         with self._exclusively():
             await self._check_ready(merge=merge, leave_members=leave_members)
-            config = self._mesh.settings.config if runtime.running else runtime.home.config
-            mesh, inviter_name = await self._until_closed(handshake(key, config, called))
+            mesh, inviter_name = await self._until_closed(handshake(key, self._mesh.config, called))
             if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
                 return self._already_member(mesh.mesh_id, mesh.inviter, merge=merge)
             await self._check_ready(merge=merge, leave_members=leave_members)  # pairing can take minutes

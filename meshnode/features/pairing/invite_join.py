@@ -17,7 +17,7 @@ from meshnode.features.pairing.invite_format import Invite, parse_invite_untrust
 from meshnode.features.pairing.invite_handshake import run_joiner
 from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, REFUSED, Joined
 from meshnode.features.pairing.proofs import PairingParties
-from meshnode.home.config import Config
+from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import JOINING, Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.lock import acquire_lock
@@ -98,6 +98,7 @@ async def pair(
     tell: ProgressCallback = lambda _text: None,
 ) -> tuple[Joined, str]:
     """Run the handshake, retrying while it is undecided. Return the result and the inviter's address."""
+    require_enabled(config)
     search, undecided = _Search(invite, config), ""
     who = f"this device is {name!r}, site {short_text(key.site)}"
     asked = _Once(tell, f"waiting for the other device, which may require approval: {who}")

@@ -14,7 +14,7 @@ from meshnode.api.views.pairing import JoinView, NearbyDeviceView
 from meshnode.errors import PairingError, TransportError, UsageError
 from meshnode.features.pairing.invite_join import dialing_endpoint
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
-from meshnode.home.config import Config
+from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import JOINING, Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.lock import acquire_lock
@@ -142,6 +142,7 @@ async def pair_as_guest(
     config: Config, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float
 ) -> tuple[JoinedMesh, str]:
     """Find the host and run the handshake. Return its mesh and its name."""
+    require_enabled(config)
     addresses, expected = await _resolve(config, where, timeout_s)
     async with dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))

@@ -9,6 +9,7 @@ from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, N
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.pairing import invite_management
 from meshnode.features.replication.mesh import Mesh
+from meshnode.home.config import require_enabled
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
@@ -28,6 +29,7 @@ class PairingService:
 
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
         self._runtime.check_open()
+        require_enabled(self._mesh.config)
         addresses = self._mesh.addresses()
         view = await self._runtime.write(
             lambda engine: invite_management.open_invite(engine, addresses, ttl_ms, confirm=confirm)

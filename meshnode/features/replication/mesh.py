@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from meshnode.errors import UsageError
 from meshnode.features.replication import sync_status
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, read_mesh
+from meshnode.home.config import Config, require_enabled
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.member import Member
 from meshnode.runtime.peers import Offline
@@ -48,8 +49,14 @@ class Mesh:
     def require_network(self) -> Network:
         """Return the network, or raise UsageError if the node is offline."""
         if self.network is None:
+            require_enabled(self.config)
             raise UsageError("the node is offline: call set_online(True) first")
         return self.network
+
+    @property
+    def config(self) -> Config:
+        """The settings in effect, or those in the file if the node is stopped."""
+        return self.settings.config if self._runtime.running else self._runtime.home.config
 
     @property
     def own_name(self) -> str:
@@ -65,8 +72,7 @@ class Mesh:
         """Return the addresses at which other devices can reach this node."""
         from meshnode.home.interfaces import reachable_addresses  # most commands do not need it
 
-        config = self.settings.config if self._runtime.running else self._runtime.home.config
-        return reachable_addresses(config, self.port)
+        return reachable_addresses(self.config, self.port)
 
     @property
     def peer_states(self) -> Mapping[bytes, PeerState]:

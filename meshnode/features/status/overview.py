@@ -37,6 +37,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
     events, waiting = queries.event_counts(tx)
     return Status(
         running=False,
+        enabled=home.config.enabled,
         site=site_text(site),
         short=short_text(site),
         name=home.config.name or (member.name if member else ""),

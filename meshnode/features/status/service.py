@@ -44,6 +44,7 @@ class StatusService:
         return msgspec.structs.replace(
             stored,
             running=True,
+            enabled=settings.config.enabled,
             online=network is not None,
             name=settings.name,
             pid=os.getpid(),

@@ -11,6 +11,7 @@ import argparse
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, AdoptedFileView, Status
 from meshnode.cli import connect, lag_report, mismatch_report
 from meshnode.cli.output import cell, print_one, print_table, printable
+from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize
 
 
@@ -69,7 +70,7 @@ def _state(status: Status) -> str:
         return "not running"
     if not status.reachable:
         return f"running in an application, process {status.pid}"
-    return f"running, process {status.pid}, UDP port {status.port}"
+    return f"running, process {status.pid}" + (f", UDP port {status.port}" if status.enabled else "")
 
 
 def _print_peers(status: Status) -> None:
@@ -97,6 +98,8 @@ def _print(status: Status) -> None:
         print(f"{pluralize(conflicts, 'unresolved conflict')}{possible}: see `meshnode conflicts`")
     if not status.reachable:
         print(connect.UNREACHABLE_NOTE)
+    elif not status.enabled:
+        print(f"{DISABLED}: to sync, {ENABLE_HINT}")
     elif status.running:
         print(_discovery(status) if status.online else "offline: connections are turned off")
     if status.restart_required:

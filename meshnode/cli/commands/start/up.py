@@ -85,7 +85,8 @@ async def _up(options: argparse.Namespace) -> None:
         status = await node.status()
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)
         if options.log_format == "text":
-            print(f"meshnode {status.short} is up on UDP port {status.port}; stop it with Ctrl-C", file=sys.stderr)
+            where = f"on UDP port {status.port}" if status.enabled else "without a network, because `enabled` is false"
+            print(f"meshnode {status.short} is up {where}; stop it with Ctrl-C", file=sys.stderr)
         notify("READY=1", os.environ)
         if status.retired:
             log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=status.warnings[0])

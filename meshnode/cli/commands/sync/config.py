@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import shlex
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -22,6 +21,7 @@ from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
+from meshnode.features.settings.receipt_text import database_warning, receipt_lines
 from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
 from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
@@ -94,22 +94,9 @@ def run(options: argparse.Namespace) -> int:
         parse_config_text(text, source)
         receipt = connect.run(_apply(options, text))
     _print_receipt(receipt, options.output)
-    _warn_of_no_database(options, receipt)
+    if warning := database_warning(receipt, connect.home_path(options)):
+        print(printable(f"meshnode: {warning}"), file=sys.stderr)
     return 0
-
-
-def _warn_of_no_database(options: argparse.Namespace, receipt: ConfigReceipt) -> None:
-    """Warn if `database` now names a missing file, which the next start would treat as lost."""
-    if "database" not in receipt.changed:
-        return
-    from meshnode.home.directory import Home
-
-    each = receipt.changed["database"]
-    path = Home(connect.home_path(options), Config(database=each.after)).database_path
-    if not path.exists():
-        back = f"`meshnode config set database {shlex.quote(each.before)}`"
-        what = f"{path} does not exist: stop the node and move the database there, or undo with {back}"
-        print(printable(f"meshnode: {what}; the node cannot start until then"), file=sys.stderr)
 
 
 # --- show
@@ -193,23 +180,8 @@ def _print_receipt(receipt: ConfigReceipt, output: str | None) -> None:
     if output in ("json", "jsonl"):
         print_one(receipt, output)
         return
-    for name, each in receipt.changed.items():
-        print(f"{name}: {cell(_shown(each.before))} -> {cell(_shown(each.after))}")
-    if not receipt.changed:
-        print("nothing changed: config.toml already has these values")
-    at_once = [name for name in receipt.changed if name not in (*receipt.restart_required, *receipt.overridden)]
-    if receipt.reloaded and (at_once or not receipt.changed):
-        what = ", ".join(at_once) if len(at_once) < len(receipt.changed) else "the settings"
-        print(f"the running node ({receipt.site[:8]}) applied {what}")
-    elif receipt.reloaded:
-        print(f"the running node ({receipt.site[:8]}) read the file but keeps its current values")
-    elif receipt.site:
-        print("the running node did not confirm the change: see `meshnode config show`")
-    if receipt.restart_required:
-        print(f"restart to apply: {', '.join(receipt.restart_required)}")
-    kept = [name for name in receipt.overridden if name in receipt.changed]
-    if kept:
-        print(f"overridden by startup options: {', '.join(kept)}")
+    for line in receipt_lines(receipt, lambda value: cell(_shown(value))):
+        print(line)
 
 
 # --- check

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from meshnode.control.web.page_context import Page
-from meshnode.control.web.pages import conflicts, doctor, events, members, mesh, notices, tables
+from meshnode.control.web.pages import conflicts, doctor, events, members, mesh, notices, settings, tables
 
 PAGES: Final[tuple[Page, ...]] = (
     mesh.PAGE,
@@ -15,6 +15,7 @@ PAGES: Final[tuple[Page, ...]] = (
     conflicts.PAGE,
     notices.PAGE,
     doctor.PAGE,
+    settings.PAGE,
 )
 EVERY: Final[tuple[Page, ...]] = (*PAGES, *tables.PARTS, *events.PARTS)
 """All pages, including detail pages that are not in the navigation."""

@@ -83,7 +83,7 @@ def attention_of(status: Status) -> Iterator[Attention]:
         yield Attention("warn", warning)
     yield from _table_problems(status)
     if not status.online:
-        yield Attention("warn", "This node was set offline.")
+        yield Attention("warn", "This node was set offline." if status.enabled else "The mesh is disabled in Settings.")
     if status.discovery not in ("on", "off"):
         yield Attention("warn", f"Discovery: {status.discovery}")
     for group in status.lagging:

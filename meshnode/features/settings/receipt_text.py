@@ -1,0 +1,47 @@
+"""The wording of a settings receipt, shared by the `config` command and the dashboard."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from meshnode.api.views.settings import ConfigReceipt
+from meshnode.home.config import Config
+
+
+def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) -> Iterator[str]:
+    """Yield one line per changed setting, then whether the running node applied the changes."""
+    for name, each in receipt.changed.items():
+        yield f"{name}: {format_value(each.before)} -> {format_value(each.after)}"
+    if not receipt.changed:
+        yield "nothing changed: config.toml already has these values"
+    at_once = [name for name in receipt.changed if name not in (*receipt.restart_required, *receipt.overridden)]
+    if receipt.reloaded and (at_once or not receipt.changed):
+        what = ", ".join(at_once) if len(at_once) < len(receipt.changed) else "the settings"
+        yield f"the running node ({receipt.site[:8]}) applied {what}"
+    elif receipt.reloaded:
+        yield f"the running node ({receipt.site[:8]}) read the file but keeps its current values"
+    elif receipt.site:
+        yield "the running node did not confirm the change: see `meshnode config show`"
+    if receipt.restart_required:
+        yield f"restart to apply: {', '.join(receipt.restart_required)}"
+    if kept := [name for name in receipt.overridden if name in receipt.changed]:
+        yield f"overridden by startup options: {', '.join(kept)}"
+
+
+def database_warning(receipt: ConfigReceipt, home: Path) -> str:
+    """Return a warning if `database` now names a missing file, which the next start would treat as lost."""
+    if "database" not in receipt.changed:
+        return ""
+    from meshnode.home.directory import Home  # most changes do not need it
+
+    each = receipt.changed["database"]
+    path = Home(home, Config(database=each.after)).database_path
+    if path.exists():
+        return ""
+    return (
+        f"{path} does not exist: stop the node and move the database there, or undo with "
+        f"`meshnode config set database {shlex.quote(each.before)}`; the node cannot start until then"
+    )
