@@ -48,9 +48,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     stored settings.
     """
 
-    enabled: Annotated[  # NEOTH
-        bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")
-    ] = True
     name: Annotated[str, _at_start("device name shown to other members; empty uses the host name")] = ""
     port: Annotated[
         int, msgspec.Meta(ge=0, le=PORT_MAX), _at_start("UDP port; 0 uses the port chosen when the node was created")
@@ -59,6 +56,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     database: Annotated[
         str, _at_start("path of the SQLite file, absolute or relative to the home; empty uses meshnode.db")
     ] = ""
+    enabled: Annotated[  # NEOTH
+        bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")
+    ] = True
     peers: Annotated[list[str], _live('addresses to connect to without discovery, as "host:port"')] = []
     mdns_enabled: Annotated[bool, _live("announce this node and discover peers by mDNS")] = True  # NEOTH
     allow_interfaces: Annotated[

@@ -20,10 +20,10 @@ from meshnode.home.network_settings import DialFilter
 class Settings(TypedDict, total=False):
     """Overrides of `config.toml` for one run. An omitted setting keeps the file's value, or its default."""
 
-    enabled: bool
     name: str
     port: int
     listen: str
+    enabled: bool
     peers: list[str]
     mdns_enabled: bool
     allow_interfaces: list[str]

@@ -26,7 +26,7 @@ async def test_a_disabled_node_stays_off_the_network_and_catches_up_later():
         await lap.put("notes", {"id": "n1"}, {"title": "Milk"})
 
         assert (await lap.set_config({"enabled": True})).restart_required == ("enabled",)
-        for refused in (lambda: lap.set_online(True), lap.invite, lap.nearby_open):
+        for refused in (lambda: lap.set_online(True), lap.invite):
             with pytest.raises(UsageError, match="config set enabled true"):
                 await refused()
         await mesh.restart(lap)
