@@ -206,7 +206,8 @@ class DatagramSocket:
         batch.append(self._sock.recvfrom(_DATAGRAM_BYTES))
 
     def _read_untrusted(self, batch: list[Datagram]) -> None:
-        data, ancillary, flags, address = self._sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES)
-        if self._sources is not None:
-            self._sources.note(address, ancillary)
-        batch.extend((each, address) for each in split_datagrams_untrusted(data, ancillary, flags))
+        if sys.platform != "win32":  # it has no recvmsg, and neither packet info nor GRO to read with it
+            data, ancillary, flags, address = self._sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES)
+            if self._sources is not None:
+                self._sources.note(address, ancillary)
+            batch.extend((each, address) for each in split_datagrams_untrusted(data, ancillary, flags))

@@ -24,16 +24,9 @@ class SourceAddresses:
 
     def __init__(self, sock: socket.socket) -> None:
         """Enable packet info. Raises OSError or AttributeError if the platform lacks it."""
-        if sys.platform == "win32" or (sock.family == socket.AF_INET and not sys.platform.startswith("linux")):
-            raise OSError("packet info is not supported on this platform")
+        self._level, self._kind = _enable_packet_info(sock)
         self._sock = sock
         self._pins: dict[Address, bytes] = {}
-        if sock.family == socket.AF_INET6:
-            self._level, self._kind = socket.IPPROTO_IPV6, socket.IPV6_PKTINFO
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-        else:
-            self._level, self._kind = socket.IPPROTO_IP, _IP_PKTINFO
-            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
 
     def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
         """Record the local address on which a peer's datagram arrived."""
@@ -49,7 +42,7 @@ class SourceAddresses:
     def send(self, data: bytes, address: Address) -> None:
         """Send from the remembered source address, or let the kernel choose if that address is gone."""
         pin = self._pins.get(address)
-        if pin is not None:
+        if sys.platform != "win32" and pin is not None:
             try:
                 self._sock.sendmsg([data], [(self._level, self._kind, pin)], 0, address)
                 return
@@ -71,6 +64,17 @@ class SourceAddresses:
         if len(self._pins) >= ANSWERED_ADDRESSES:
             del self._pins[next(iter(self._pins))]
         self._pins[address] = pin
+
+
+def _enable_packet_info(sock: socket.socket) -> tuple[int, int]:
+    """Ask for the local address of each datagram. Return the level and type of its ancillary data."""
+    if sys.platform != "win32" and sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO
+    if sys.platform.startswith("linux"):
+        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        return socket.IPPROTO_IP, _IP_PKTINFO
+    raise OSError("packet info is not supported on this platform")
 
 
 def _pin_of(info: bytes) -> bytes:
