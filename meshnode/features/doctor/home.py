@@ -52,7 +52,8 @@ def probe_home(context: DiagnosticContext) -> HomeFacts:
     """Read the modes and owners of the home's files."""
     home, path = context.home, str(context.home.path)
     try:
-        os.listdir(home.path)
+        if not home.path.is_file():
+            os.listdir(home.path)
     except (FileNotFoundError, NotADirectoryError):
         pass
     except OSError as error:

@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from importlib import metadata
 
+from meshnode import __version__
 from meshnode.api.views.doctor import FindingView
 from meshnode.errors import MeshError
 from meshnode.features.doctor.context import DiagnosticContext
@@ -46,7 +47,7 @@ async def probe_versions(context: DiagnosticContext) -> VersionFacts:
     return VersionFacts(
         (int(major), int(minor), int("".join(filter(str.isdigit, patch)) or 0)),
         sqlite.sqlite_version_info,
-        metadata.version("meshnode"),
+        __version__,
         await asyncio.to_thread(lambda: tuple((name, _version(name)) for name in PACKAGES)),
         bool(context.config.database) or await asyncio.to_thread(_has_other_writer, context),
     )
