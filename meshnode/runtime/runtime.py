@@ -17,6 +17,7 @@ from meshnode.runtime.peers import Offline, Peers
 from meshnode.runtime.storage import CLOSED_MESSAGE, Storage
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.tasks import shielded
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
     from meshnode.runtime.engine import Engine
@@ -111,8 +112,7 @@ class Runtime:
             self.peers.log_grew()
         else:
             written.add_done_callback(self._on_written)
-            written = asyncio.shield(written)  # a cancelled caller's write must still be sent
-        result = await written
+        result = await (written if is_next else shielded(written))  # a cancelled caller's write must still be sent
         await asyncio.sleep(0)  # let connections send before the caller continues
         await self.files.flush()
         return result

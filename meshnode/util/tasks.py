@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from meshnode.errors import MeshError
@@ -55,11 +55,23 @@ async def _logged(work: Coroutine[None, None, None]) -> None:
         log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="network task")
 
 
+async def shielded(work: Awaitable[T]) -> T:
+    """Await `work`, and let it continue if the caller is cancelled.
+
+    Unlike `asyncio.shield` from Python 3.14 on, this does not log an exception that nobody waits for any longer.
+    """
+    task = asyncio.ensure_future(work)
+    if not task.done():
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        await asyncio.wait({task})
+    return task.result()
+
+
 async def run_in_thread_shielded(work: Callable[[], T]) -> T:
     """Run `work` in a thread. A cancelled caller still waits for it, so that its resources stay valid."""
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:
-        return await asyncio.shield(task)
+        return await shielded(task)
     except asyncio.CancelledError:
         await asyncio.wait({task})
         raise

@@ -23,7 +23,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import cancel_and_wait, shielded
 
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks between refreshes of relative times
@@ -126,7 +126,7 @@ class Hub:
             drawn = Rendering(state, now_s, asyncio.create_task(_html(fragment), name="meshnode-dashboard"))
             if fragment.shown is not None:
                 self._drawn[fragment.shown] = drawn
-        return await asyncio.shield(drawn.html)
+        return await shielded(drawn.html)
 
     def wake(self, source: RefreshTrigger) -> None:
         """Fire a trigger."""

@@ -20,7 +20,7 @@ from meshnode.runtime.storage import CLOSED_MESSAGE
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.file_watch import DatabaseWatch
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
+from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded, shielded
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ class LoopHost:
         self._cancelled = False
         running = asyncio.ensure_future(run_in_thread_shielded(work))
         try:
-            return await asyncio.shield(running)
+            return await shielded(running)
         except asyncio.CancelledError:
             self._cancelled = True
             await cancel_and_wait(running)

@@ -23,6 +23,7 @@ from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.tasks import shielded
 from meshnode.wire.frames import Records, Watermarks
 
 PROGRESS_INTERVAL_S: Final = 0.2  # minimum interval between progress reports
@@ -171,7 +172,7 @@ class _Prefetcher:
 
     async def next(self) -> Read | None:
         """Return the next frame, or None at the end of the bundle."""
-        read = await asyncio.shield(self._reading)  # cancelling would not stop the thread
+        read = await shielded(self._reading)  # cancelling would not stop the thread
         if read is not None:
             self._begin()
         return read

@@ -25,7 +25,7 @@ from meshnode.model.site import SiteKey
 from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import cancel_and_wait, shielded
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.nearby_protocol import CodeComparison
@@ -109,7 +109,7 @@ class JoinService:
             await self._check_ready(merge=merge, leave_members=leave_members)  # pairing can take minutes
             switch = asyncio.ensure_future(self._switch(key, mesh, name))
             try:
-                backup = await asyncio.shield(switch)
+                backup = await shielded(switch)
             except asyncio.CancelledError:  # the node must not stay half stopped
                 await asyncio.gather(switch, return_exceptions=True)
                 raise

@@ -32,7 +32,7 @@ from meshnode.model.site import short_text, site_text
 from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import cancel_and_wait, shielded
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 logger = logging.getLogger("meshnode.nearby")
@@ -163,7 +163,7 @@ class PairingMode:
         self._network.announce_nearby(0)
         self._show(state=state, reason=reason, code="")
         self._closing = asyncio.get_running_loop().create_task(endpoint.close())
-        await asyncio.shield(self._closing)  # cancellation must not leak the socket
+        await shielded(self._closing)  # cancellation must not leak the socket
 
     def _show(self, **changes: Any) -> None:
         self.view = msgspec.structs.replace(self.view, **changes)

@@ -16,6 +16,7 @@ from typing import Any
 from meshnode.errors import TransportError
 from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.net.host.addresses import Address, parse_host
+from meshnode.util.tasks import shielded
 
 # A `socket.getaddrinfo` entry: family, type, protocol, canonical name, socket address.
 Found = tuple[int, int, int, str, tuple[Any, ...]]
@@ -34,7 +35,7 @@ class HostResolver:
             if parse_host(host) is not None:
                 return socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
             async with asyncio.timeout(seconds):
-                found = await asyncio.shield(self._shared_lookup(host, port))
+                found = await shielded(self._shared_lookup(host, port))
         except TimeoutError:
             raise TransportError(
                 f"{Address(host, port).text()}: the name was not resolved within {seconds:g} s"

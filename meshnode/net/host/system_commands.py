@@ -12,6 +12,7 @@ from contextlib import suppress
 from meshnode.errors import TransportError
 from meshnode.limits import TOOL_BYTES, TOOL_S
 from meshnode.util.child_processes import start_process
+from meshnode.util.tasks import shielded
 
 ToolRunner = Callable[[Sequence[str]], Awaitable[bytes]]
 
@@ -92,7 +93,7 @@ async def _start(command: Sequence[str], stderr: int) -> asyncio.subprocess.Proc
         )
     )
     try:
-        return await asyncio.shield(starting)
+        return await shielded(starting)
     except asyncio.CancelledError:
         # If cancelled during startup, asyncio would kill only the command and then wait for its children.
         with suppress(OSError, NotImplementedError):
