@@ -94,18 +94,19 @@ async def test_no_file_contains_plaintext_events_or_rows(tmp_path: Path, encrypt
 
 
 def temporary_files() -> set[str]:
-    """Return the unlinked SQLite temporary files that this process has open."""
+    """Return the unlinked files that this process has open. SQLite's have no name in recent versions."""
     links = []
     for descriptor in os.listdir("/proc/self/fd"):
         try:
             links.append(os.readlink(f"/proc/self/fd/{descriptor}"))
         except OSError:
             continue
-    return {link for link in links if "etilqs" in link}
+    return {link for link in links if link.endswith(" (deleted)")}
 
 
 def spilled(connection: Any) -> bool:
     """Return whether a sort, a savepoint or VACUUM wrote to a temporary file."""
+    before = temporary_files()
     seen: set[str] = set()
 
     def look() -> int:
@@ -125,7 +126,7 @@ def spilled(connection: Any) -> bool:
     connection.execute("ROLLBACK TO s")
     connection.execute("COMMIT")
     connection.execute("VACUUM")
-    return bool(seen)
+    return bool(seen - before)
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ adds reviews, makes `sku` unique and removes `note`.
 
 import shutil
 
+import django
 import pytest
 from support.orm_mesh import sync
 from support.shop_mesh import ALEMBIC_PROJECT, UPGRADES, run_tool, shop_mesh, sync_between
@@ -126,7 +127,8 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
                 "SELECT model, count(*) FROM django_content_type t JOIN auth_permission ON t.id = content_type_id"
                 " WHERE app_label = 'shop' GROUP BY t.id ORDER BY model"
             )
-            assert models == [("product", 4), ("review", 4), ("supplier", 8)]  # a renamed model keeps its old four
+            renamed = 4 if django.VERSION >= (6, 1) else 8  # older versions keep the permissions of the old name
+            assert models == [("product", 4), ("review", 4), ("supplier", renamed)]
 
 
 @TOOLS
