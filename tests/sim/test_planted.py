@@ -19,7 +19,7 @@ SEEDS: Final = range(1, 201)
 SEEN_BY: Final[dict[str, tuple[set[str], tuple[int, ...]]]] = {
     "ack before commit": ({"CursorsBehindPeers"}, (2, 3, 4)),
     "cursor before ack": ({"CursorsBehindPeers"}, (1, 2, 3)),
-    "rejected lost with a repeated ack": ({"CursorsBehindPeers", "Convergence"}, (6,)),
+    "rejected lost with a repeated ack": ({"CursorsBehindPeers", "Convergence"}, (15,)),
     "log positions reused": ({"PositionsUsedOnce", "WatermarksTrue", "Convergence", "CheckIsClean"}, (62, 65)),
     "no tombstone clock": ({"Convergence", "CheckIsClean"}, (1, 4)),
     "arrival-order tie-break": ({"Convergence"}, (14,)),
