@@ -49,6 +49,7 @@ from meshnode.api.views.discovery import (
     PeerAddressView,
 )
 from meshnode.api.views.doctor import DoctorView, FindingView
+from meshnode.api.views.history import RowPage
 from meshnode.api.views.members import LeaveView, MemberView, RecordView
 from meshnode.api.views.metrics import MetricView, single
 from meshnode.api.views.pairing import (
@@ -277,6 +278,9 @@ class MemoryNode:
             return [self.stored[table][name] for name in names if name < repr(before)][-limit:]
         start = 0 if after is None else names.index(repr(after)) + 1
         return [self.stored[table][name] for name in names[start : start + limit]]
+
+    async def find_rows(self, table: str, *, limit: int | None = None, **_: Any) -> AsyncIterator[RowPage]:
+        yield RowPage(rows=await self.rows(table, limit=len(self.stored[table]) if limit is None else limit))
 
     async def changes(self, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
         at = len(self._changes) if since is None else since
