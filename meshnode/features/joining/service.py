@@ -25,7 +25,7 @@ from meshnode.model.site import SiteKey
 from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import cancel_and_wait, shielded
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.nearby_protocol import CodeComparison
@@ -102,14 +102,13 @@ class JoinService:
         assert key is not None
         with self._exclusively():
             await self._check_ready(merge=merge, leave_members=leave_members)
-            config = self._mesh.settings.config if runtime.running else runtime.home.config
-            mesh, inviter_name = await self._until_closed(handshake(key, config, called))
+            mesh, inviter_name = await self._until_closed(handshake(key, self._mesh.config, called))
             if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
                 return self._already_member(mesh.mesh_id, mesh.inviter, merge=merge)
             await self._check_ready(merge=merge, leave_members=leave_members)  # pairing can take minutes
             switch = asyncio.ensure_future(self._switch(key, mesh, name))
             try:
-                backup = await asyncio.shield(switch)
+                backup = await shielded(switch)
             except asyncio.CancelledError:  # the node must not stay half stopped
                 await asyncio.gather(switch, return_exceptions=True)
                 raise
