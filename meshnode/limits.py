@@ -27,6 +27,7 @@ PAYLOAD_COLUMNS = 256  # columns of a payload
 # --- Large values and attachments (profile §22).
 BLOB_CHUNK_BYTES = 1 * MIB  # the unit in which content is hashed, stored and sent; part of every blob's address
 VALUE_BYTES = 256 * MIB  # one TEXT or BLOB value; SQLite and Python hold it in memory whole
+IMPORTED_ROW_BYTES = 32 * MIB  # one row of an imported file; a stray quote makes the parser buffer twice this
 ATTACHMENT_BYTES = 16 * 1024 * MIB  # one attachment; the digests of its chunks must fit in a frame
 ATTACHMENT_NAME_BYTES = 255  # its file name, in UTF-8
 UNUSED_ATTACHMENT_MS = 24 * 3_600_000  # how long a new attachment is kept before a row refers to it

@@ -14,6 +14,7 @@ from typing import Any, NoReturn, TypeVar
 import msgspec
 
 from meshnode.errors import UsageError
+from meshnode.model.blobs import Attachment
 from meshnode.model.formatting import quoted
 
 BYTES_NAME = "$bytes"
@@ -74,6 +75,8 @@ def validate_value(value: Any) -> Any:
         return value
     if value is None or isinstance(value, bytes):
         return value
+    if isinstance(value, Attachment):
+        return str(value)
     kind = "an array" if isinstance(value, list) else "an object"
     if not isinstance(value, list | dict):
         raise UsageError(

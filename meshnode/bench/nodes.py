@@ -158,6 +158,12 @@ class NodeProcess:
             process.send_signal(signal.SIGTERM)
         await _wait_or_kill(process)
 
+    async def kill(self) -> None:
+        """Kill the node without warning."""
+        assert self._process is not None, "the node was not started"
+        self._process.kill()
+        await self._process.wait()
+
     async def linked(self, count: int) -> None:
         """Wait for `count` connections. Raises StoreError on timeout."""
         end = time.perf_counter() + TIMEOUT_S

@@ -23,6 +23,7 @@ class Plan:
     load_s: float  # time spent writing the catch-up backlog
     catch_up_events: int  # upper limit of the backlog
     live_writes: int
+    attachment_bytes: int
     fan_out_events: int
     fan_out_peers: int
     idle_s: float
@@ -41,6 +42,7 @@ QUICK: Final = Plan(
     load_s=3.5,
     catch_up_events=40_000,
     live_writes=100,
+    attachment_bytes=50_000_000,
     fan_out_events=1_000,
     fan_out_peers=8,
     idle_s=2.0,
@@ -59,6 +61,7 @@ FULL: Final = Plan(
     load_s=120.0,
     catch_up_events=100_000,
     live_writes=300,
+    attachment_bytes=1_000_000_000,
     fan_out_events=5_000,
     fan_out_peers=8,
     idle_s=20.0,

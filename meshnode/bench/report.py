@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from meshnode.bench.results import Apply, Author, CatchUp, Ceilings, Figures, Idle, Live, ratios
+from meshnode.bench.results import Apply, AttachmentTransfer, Author, CatchUp, Ceilings, Figures, Idle, Live, ratios
 from meshnode.limits import CHANGES_KEPT
 
 
@@ -28,6 +28,7 @@ _RATIOS: Final = {
     "author_to_sign": ("author to raw sign of one core", ""),
     "apply_to_upserts": ("apply to raw SQLite upserts", ""),
     "goodput_to_aioquic": ("goodput to bare aioquic", "≥ 2"),
+    "attachment_to_goodput": ("attachment to the endpoint's bulk rate", "≥ 0.6"),
     "fan_out_to_one": ("author's CPU, all peers to one", "≤ 2.5 with 8"),
     "memory_mb_per_peer": ("memory of each further idle peer, MB", "≤ 0.5"),
     "growth_last_to_first": ("catch-up, largest log to 10,000", "≥ 0.8 at 1 M"),
@@ -80,6 +81,7 @@ def _lines(figures: Figures) -> Iterator[Line]:
     yield from _of_catch_up(figures.catch_up, "catch-up")
     yield from _of_live(figures.live, "embedded")
     yield from _of_live(figures.live_control, "by control sockets")
+    yield from _of_attachment(figures.attachment)
     if (fan := figures.fan_out) is not None:
         note = f"{fan.events} events, all acknowledged"
         yield Line("fan-out", "author's CPU with 1 peer", number(fan.one_cpu_s), "s", note)
@@ -145,6 +147,18 @@ def _of_live(found: Live | None, how: str) -> Iterator[Line]:
     note = f"{found.writes} writes, from the call to a subscriber on the other node"
     yield Line("live", f"{how}, median", number(found.median_ms), "ms", note)
     yield Line("live", f"{how}, 99 of 100", number(found.p99_ms), "ms", f"at most {number(found.max_ms)} ms")
+
+
+def _of_attachment(found: AttachmentTransfer | None) -> Iterator[Line]:
+    if found is None:
+        return
+    note = f"{number(found.mb)} MB; the endpoint alone moved {number(found.bulk_mb_per_s)} MB/s"
+    yield Line("attachment", "transfer", number(found.mb_per_s), "MB/s", note)
+    yield Line("attachment", "added memory, sender", number(found.sender_added_mb), "MB", "aim: under 64")
+    yield Line("attachment", "added memory, receiver", number(found.receiver_added_mb), "MB", "aim: under 64")
+    note = f"{found.live_writes} writes by control sockets; aim: under 50"
+    yield Line("attachment", "live writes meanwhile, 99 of 100", number(found.live_p99_ms), "ms", note)
+    yield Line("attachment", "sent again after a kill", number(found.resent_mb), "MB", "aim: at most 8")
 
 
 def _of_idle(found: Idle | None) -> Iterator[Line]:

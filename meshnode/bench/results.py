@@ -106,6 +106,19 @@ class Live(Figure, frozen=True, kw_only=True):
     max_ms: float
 
 
+class AttachmentTransfer(Figure, frozen=True, kw_only=True):
+    """The transfer of one attachment between two node processes."""
+
+    mb: float
+    mb_per_s: float
+    bulk_mb_per_s: float  # of the bare endpoint, before and after
+    sender_added_mb: float  # growth of peak memory, including storing the file
+    receiver_added_mb: float
+    live_writes: int  # made during the transfer
+    live_p99_ms: float
+    resent_mb: float  # after the receiver was killed halfway
+
+
 class Start(Figure, frozen=True, kw_only=True):
     """Time from `meshnode up` to the first row received from a peer, and time for a new process to open a node."""
 
@@ -149,6 +162,7 @@ class Figures(Figure, frozen=True, kw_only=True):
     catch_up: CatchUp | None = None
     live: Live | None = None  # between programs that embed their nodes
     live_control: Live | None = None  # through the control sockets of two nodes
+    attachment: AttachmentTransfer | None = None
     fan_out: FanOut | None = None
     idle: Idle | None = None
     growth: tuple[Window, ...] = ()
@@ -169,6 +183,8 @@ def ratios(figures: Figures) -> dict[str, float]:
         found["apply_to_upserts"] = safe_ratio(apply.per_s, ceilings.upserts_per_s)
     if figures.goodput is not None:
         found["goodput_to_aioquic"] = safe_ratio(figures.goodput.own_mb_per_s, figures.goodput.bare_mb_per_s)
+    if (sent := figures.attachment) is not None:
+        found["attachment_to_goodput"] = safe_ratio(sent.mb_per_s, sent.bulk_mb_per_s)
     if figures.fan_out is not None:
         found["fan_out_to_one"] = safe_ratio(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
     if (idle := figures.idle) is not None and idle.peers > 1:

@@ -18,6 +18,7 @@ import msgspec
 
 from meshnode import __version__
 from meshnode.bench.apply_rate import apply
+from meshnode.bench.attachment import attachment_transfer
 from meshnode.bench.ceilings import measure_ceilings
 from meshnode.bench.embedded import live_embedded
 from meshnode.bench.goodput import goodput
@@ -39,6 +40,7 @@ SCENARIOS: Final = (
     "start",
     "catch-up",
     "live",
+    "attachment",
     "fan-out",
     "idle",
     "growth",
@@ -99,6 +101,7 @@ class _Run:
             "author": lambda folder: author(folder / "author", plan.author_s),
             "apply": lambda folder: apply(folder / "apply", plan.apply_s, plan.apply_events),
             "live": lambda folder: live_embedded(folder, plan.live_writes),
+            "attachment": lambda folder: attachment_transfer(folder, plan.attachment_bytes, plan.stream_s),
             "fan-out": lambda folder: fan_out(folder, plan.fan_out_peers, plan.fan_out_events),
             "idle": lambda folder: idle(folder, plan.idle_peers, plan.idle_s),
         }

@@ -130,8 +130,11 @@ async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> 
     return found, windows(samples)
 
 
-async def live(both: Pair, writes: int) -> Live:
-    """Measure write latency. Each write reaches a subscriber on `b` before the next one starts."""
+async def live(both: Pair, writes: int, *, until: asyncio.Future[float] | None = None, pause_s: float = 0.0) -> Live:
+    """Measure write latency. Each write reaches a subscriber on `b` before the next one starts.
+
+    With `until`, writing continues until that other work is done.
+    """
     a, b = both.a.client, both.b.client
     await both.b.linked(1)
     taken: list[float] = []
@@ -141,9 +144,11 @@ async def live(both: Pair, writes: int) -> Live:
         while not waiting.done():  # until the subscription is active
             await a.put(TABLE, {"id": "warm-up"}, values(0))
             await asyncio.wait({waiting}, timeout=0.1)
-        await a.wait(timeout_s=TIMEOUT_S)
-        async with fail_on_timeout(TIMEOUT_S + writes, f"the other node did not receive all {writes} writes"):
-            for number in range(writes):
+        if until is None:
+            await a.wait(timeout_s=TIMEOUT_S)
+        while (number := len(taken)) < writes or (until is not None and not until.done()):
+            await asyncio.sleep(pause_s)
+            async with fail_on_timeout(TIMEOUT_S, "the other node did not receive a write"):
                 key = {"id": f"live-{number}"}
                 begun = time.perf_counter()
                 await a.put(TABLE, key, values(number))

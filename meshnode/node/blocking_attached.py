@@ -54,6 +54,8 @@ class BlockingAttached(BlockingTables[Attached]):
         return self.run(lambda app: app.peers())
 
     export_table = blocking_stream(Attached.export_table)
+    import_attachment = blocking_stream(Attached.import_attachment)
+    read_attachment = blocking_stream(Attached.read_attachment)
     history = blocking(Attached.history)
     find_rows = blocking_stream(Attached.find_rows)
     run_query = blocking(Attached.run_query)

@@ -36,6 +36,7 @@ class Meter:
         self.applies = Histogram(SECONDS)
         self.waits = Histogram(SECONDS)
         self.batches = Histogram(EVENTS)
+        self.blob_bytes_sent = 0
         self.reads = 0  # queued or running queries
 
     @property

@@ -16,8 +16,9 @@ from typing import Final, Self
 
 import msgspec
 
-from meshnode.api.interface import DEFAULT_IMPORT, HISTORY_PER_PAGE, QUERY_S
+from meshnode.api.interface import ATTACHMENT_WAIT_S, DEFAULT_IMPORT, HISTORY_PER_PAGE, QUERY_S
 from meshnode.api.views.apps import RowWrite
+from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.common import PeerView, Receipt, TableView, Value, Values, table_text
 from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
@@ -36,6 +37,7 @@ from meshnode.home.database_file import DatabaseFile
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import HomeLock, acquire_lock, holder_of
+from meshnode.model.blobs import Attachment
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
@@ -230,6 +232,25 @@ class Attached(TableAccess):
     def refuse_ended(self) -> None:
         """Raise ClosedError unless the app is attached."""
         _ = self.storage
+
+    # --- attachments
+
+    async def import_attachment(
+        self, file: str | Path, *, name: str | None = None
+    ) -> AsyncIterator[AttachmentProgress]:
+        """Copy a file into the node's blob store, as `Node.import_attachment` does."""
+        async for step in (await self._node()).import_attachment(file, name=name):
+            yield step
+
+    async def read_attachment(
+        self, attachment: Attachment, *, offset: int = 0, timeout_s: float = ATTACHMENT_WAIT_S
+    ) -> AsyncIterator[bytes]:
+        """Yield an attachment's content, as `Node.read_attachment` does."""
+        async for data in (await self._node()).read_attachment(attachment, offset=offset, timeout_s=timeout_s):
+            offset += len(data)
+            yield data
+        if offset != attachment.size:
+            raise TransportError("the node stopped before the whole attachment was read")
 
     # --- history
 

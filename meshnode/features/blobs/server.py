@@ -57,6 +57,7 @@ class BlobServer:
             while reading is not None:
                 data = await reading
                 reading = next(reads, None)
+                self._storage.meter.blob_bytes_sent += len(data)
                 await streams.send(stream, data)
         finally:
             await cancel_and_wait(reading)

@@ -53,7 +53,7 @@ class BundleService:
             )
             await asyncio.to_thread(writer.write, plan.header())
             pages, throttle = exporter.Pages(plan, wall_ms), _Throttle()
-            for blob, number in ((blob, number) for blob in plan.blobs for number in range(blob.chunks + 1)):
+            for blob, number in ((each, part) for each in plan.blobs for part in range(each.chunks + 1)):
                 read = partial(content.part_frames, blob=blob, number=number, offered=plan.offered, now_ms=wall_ms())
                 await asyncio.to_thread(writer.write, await self._runtime.storage.read(read))
                 if throttle.is_due():

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
-from typing import Any
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.common import Values
@@ -12,6 +14,7 @@ from meshnode.api.views.history import CellChange, HistoryEntry, RowHistory
 from meshnode.errors import UsageError
 from meshnode.features.history.table_history import TableHistory, time_of
 from meshnode.merge.rows import RowFold
+from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
@@ -19,7 +22,11 @@ from meshnode.model.hlc import Rank
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal
 from meshnode.runtime.site_lookup import named_sites
+from meshnode.store.blobs import large_values
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.queries import presentable
+
+_NO_CONTENT: Final = "changes to column {} are left out where a large value has not arrived on this device"
 
 
 def row_history(history: TableHistory, key: Values, before: str | None, limit: int) -> RowHistory:
@@ -37,17 +44,30 @@ def row_history(history: TableHistory, key: Values, before: str | None, limit: i
             raise UsageError(f"`before` must be an event in this row's history, not {quoted(before)}")
         entries = entries[ids.index(before) + 1 :]
     page, room = [], PAGE_BYTES
+    warnings = history.completeness.log_warnings()
     for entry in entries[:limit]:
-        page.append(entry)
-        if (room := room - changes_size(entry.changes)) <= 0:
+        page.append(_with_large_values(history.tx, entry, warnings))
+        if (room := room - changes_size(page[-1].changes)) <= 0:
             break
     return RowHistory(
         table=history.table.text,
         key=key,
         entries=page,
         more=len(page) < len(entries),
-        warnings=history.completeness.log_warnings(),
+        warnings=warnings,
     )
+
+
+def _with_large_values(tx: Tx, entry: HistoryEntry, warnings: list[str]) -> HistoryEntry:
+    """Load an entry's large values. A change with one whose content is missing is left out, with a warning."""
+    changes = []
+    for each in entry.changes:
+        old, new = large_values.load(tx, each.old), large_values.load(tx, each.new)
+        if not isinstance(old, LargeValue) and not isinstance(new, LargeValue):
+            changes.append(replace(each, old=presentable(old), new=presentable(new)))
+        elif (warning := _NO_CONTENT.format(quoted(each.column))) not in warnings:
+            warnings.append(warning)
+    return replace(entry, changes=changes, certain=entry.certain and len(changes) == len(entry.changes))
 
 
 def cell_changes(names: Sequence[str], old: Mapping[str, Any], new: Mapping[str, Any]) -> list[CellChange]:

@@ -20,6 +20,7 @@ from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.tokens import token_name
+from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states, token_keys
@@ -93,7 +94,10 @@ class TableHistory:
         return [each for each in found if self.membership.judge(each[1].site, each[1].hlc) is None]
 
     def cells(self, event: Event) -> Mapping[str, Any] | None:
-        """Return the values that an event writes, under the columns' current names, or None for a delete."""
+        """Return the values that an event writes, under the columns' current names, or None for a delete.
+
+        Large values are not loaded.
+        """
         return None if event.columns is None else self.table.accepted(event.columns)
 
     def current(self, key: Values, state: RowState) -> Values:
@@ -110,6 +114,7 @@ class TableHistory:
         known: list[tuple[Rank | None, Mapping[str, Any] | None]] = [(state.tombstone, None), (state.upsert, {})]
         known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]
         past = fold(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
+        values = large_values.load_available(self.tx, past.values)
 
         def is_last(rank: Rank | None) -> bool:
             return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms)
@@ -126,8 +131,9 @@ class TableHistory:
             and (bool(unchanged) or is_last(past.state.upsert))
             and (not past.state.exists or all(is_last(past.state.columns.get(name)) for name in changed))
             and all(name in past.values for name in unchanged if name in self.table.columns)
+            and len(values) == len(past.values)
         )
-        return PastRow(past.state, past.values, certain or self._born_after(key, cutoff), events)
+        return PastRow(past.state, values, certain or self._born_after(key, cutoff), events)
 
     def _born_after(self, key: bytes, cutoff: Cutoff) -> bool:
         if not self.table.has_token or cutoff.site is not None:

@@ -218,6 +218,8 @@ def _connection_metrics(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricVie
     yield _counts("meshnode_quic_datagrams_total", "UDP datagrams.", ["direction"], datagrams)
     quic: dict[Labels, int] = {("received",): endpoint.bytes_received, ("sent",): endpoint.bytes_sent}
     yield _counts("meshnode_quic_bytes_total", "Bytes of UDP payload.", ["direction"], quic)
+    blobs: dict[Labels, int] = {(): meter.blob_bytes_sent}
+    yield _counts("meshnode_blob_sent_bytes_total", "Bytes of large values and attachments sent.", [], blobs)
     handshakes = endpoint.handshakes.read()
     yield _counts("meshnode_handshakes_total", "Finished handshakes.", ["direction", "outcome"], handshakes)
     yield _counts("meshnode_dials_total", "Dial attempts by outcome.", ["outcome"], meter.dials.read())

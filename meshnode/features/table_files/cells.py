@@ -14,7 +14,7 @@ from meshnode.errors import UsageError
 from meshnode.features.table_files.numbers import BOOLEANS, plain_number, whole_part
 from meshnode.features.table_files.records import BadCell, MarkedText, RawRow, is_blank
 from meshnode.features.table_files.text_input import check_decoded
-from meshnode.limits import EVENT_BYTES
+from meshnode.limits import IMPORTED_ROW_BYTES
 
 BLOB_LITERAL: Final = re.compile(r"[xX]'((?:[0-9a-fA-F]{2})*+)'")
 EXACT_FLOAT: Final = 2**53  # a larger float may be a rounded integer
@@ -42,8 +42,8 @@ class Converter:
             if not row.typed and (row.values[name] is None or is_blank(row.values[name])):
                 raise UsageError(f"the key column {name!r} is empty")
         values = validate_values({name: self._value(name, raw, typed=row.typed) for name, raw in row.values.items()})
-        if values_size(values) > EVENT_BYTES:
-            raise UsageError(f"the row is larger than the limit of {EVENT_BYTES} bytes")
+        if values_size(values) > IMPORTED_ROW_BYTES:
+            raise UsageError(f"the row is larger than the limit of {IMPORTED_ROW_BYTES} bytes")
         key, columns = split_key(self._table, values)
         return RowChange(key=key, columns=columns)
 

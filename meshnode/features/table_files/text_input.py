@@ -11,9 +11,9 @@ from typing import BinaryIO, Final, TextIO
 
 from meshnode.errors import UsageError, reason_of
 from meshnode.features.table_files.records import UnreadableError
-from meshnode.limits import EVENT_BYTES, KIB
+from meshnode.limits import IMPORTED_ROW_BYTES, KIB, MIB
 
-LINE_CHARACTERS = 8 * EVENT_BYTES  # a longer line cannot fit in an event, however it is quoted
+LINE_CHARACTERS = 2 * IMPORTED_ROW_BYTES + MIB  # the largest row, in hex or with every quote doubled
 CHUNK: Final = 64 * KIB
 _MARKS: Final = (
     ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),

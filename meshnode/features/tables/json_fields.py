@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 import json
 import typing
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
+from enum import Enum
 from pathlib import PurePath
 from typing import Any
 
@@ -14,6 +15,9 @@ import msgspec.inspect
 
 from meshnode.features.tables import pydantic_models
 from meshnode.features.tables.field_types import FIELD_CODECS, FieldCodec, format_value, type_name
+from meshnode.model.blobs import Attachment
+
+_DEPTH = 8  # levels of a value that are searched for attachments
 
 
 def json_codec(hint: Any) -> FieldCodec | None:
@@ -44,12 +48,28 @@ def json_codec(hint: Any) -> FieldCodec | None:
 
 def _encode(value: Any) -> str:
     """Sort keys and sets, so that equal values have equal text."""
+    if _has_attachment(value, _DEPTH):
+        raise ValueError("an Attachment must be a field by itself; for several, use a table with a row for each")
     try:
         plain = msgspec.to_builtins(value, enc_hook=_encode_custom, str_keys=True, order="deterministic")
         # msgspec would write NaN as null.
         return json.dumps(plain, allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True)
     except (TypeError, ValueError, RecursionError) as error:
         raise ValueError(f"cannot store this {type(value).__name__} as JSON: {error}") from error
+
+
+def _has_attachment(value: Any, depth: int) -> bool:
+    """Return whether an untyped collection or a nested object holds an attachment."""
+    if isinstance(value, Attachment | str | bytes | int | float | Enum) or not depth:
+        return isinstance(value, Attachment)
+    if isinstance(value, Mapping):
+        items: Iterable[Any] = value.values()
+    elif isinstance(value, Collection):
+        items = value
+    else:
+        names = getattr(value, "__struct_fields__", None) or getattr(value, "__dataclass_fields__", None)
+        items = (getattr(value, name) for name in names or getattr(value, "__dict__", ()))
+    return any(_has_attachment(each, depth - 1) for each in items)
 
 
 def _is_structured(python: Any) -> bool:
@@ -63,6 +83,8 @@ def _is_convertible(info: Any, seen: set[int]) -> bool:
     """Return whether msgspec or the hooks below know every type within a type description."""
     if isinstance(info, msgspec.inspect.CustomType):
         return issubclass(info.cls, PurePath) or pydantic_models.is_pydantic_type(info.cls)
+    if getattr(info, "cls", None) is Attachment:
+        return False  # inside JSON, nothing would keep or replicate its content
     if isinstance(info, tuple):
         return all(_is_convertible(each, seen) for each in info)
     if not isinstance(info, msgspec.inspect.Type | msgspec.inspect.Field) or id(info) in seen:

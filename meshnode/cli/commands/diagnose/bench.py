@@ -28,8 +28,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="NAME",
-        help="scenario to run (repeatable): ceilings, goodput, author, apply, start, catch-up, live, fan-out, idle "
-        "or growth",
+        help="scenario to run (repeatable): ceilings, goodput, author, apply, start, catch-up, live, attachment, "
+        "fan-out, idle or growth",
     )
     parser.add_argument(
         "--dir", metavar="DIR", help="working folder, on the disk to measure (default: a temporary folder)"

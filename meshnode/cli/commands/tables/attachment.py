@@ -17,7 +17,6 @@ from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.common import Values
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table, parse_fields
-from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import NotFoundError, TransportError, UsageError
@@ -26,14 +25,14 @@ from meshnode.model.formatting import key_text, pluralize, quoted
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    add = _action(actions, "add", "store a file in a column of a row, creating the row if needed")
+    actions = parser.add_subparsers(dest="action", metavar="add|get|fetch", required=True)
+    add = _action(actions, "add", "Store a file in a column of a row, creating the row if needed.")
     add.add_argument("--file", required=True, metavar="FILE", help="the file to attach")
     add.add_argument("--name", metavar="NAME", help="the name to record (default: the file's)")
-    get = _action(actions, "get", "write a row's attachment to a file")
+    get = _action(actions, "get", "Write a row's attachment to a file.")
     get.add_argument("--file", required=True, metavar="FILE", help="the file to write, or `-` for standard output")
     get.add_argument("--force", action="store_true", help="overwrite an existing file")
-    fetch = _action(actions, "fetch", "download a row's attachment to this device")
+    fetch = _action(actions, "fetch", "Download a row's attachment to this device.")
     for each in (get, fetch):
         each.add_argument(
             "--timeout",
@@ -47,11 +46,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def _action(
     actions: argparse._SubParsersAction[argparse.ArgumentParser], name: str, about: str
 ) -> argparse.ArgumentParser:
-    parser = actions.add_parser(name, help=about, description=f"{about[0].upper()}{about[1:]}.")
+    parser = actions.add_parser(name, description=about)
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument("column", metavar="COLUMN", help="the column that holds the attachment")
     parser.add_argument("fields", metavar="KEY=TEXT|KEY:=JSON", nargs="+", help="the row's key")
-    add_global_options(parser)
     return parser
 
 

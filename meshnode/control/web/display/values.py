@@ -13,6 +13,7 @@ from meshnode.api.views.common import ColumnView, TableView, Values
 from meshnode.codec.digest import blake3_256
 from meshnode.control.web.display.texts import count, shown, size, whole
 from meshnode.errors import UsageError
+from meshnode.model.blobs import Attachment, LargeValue
 
 CUT: Final = 60  # characters of a value in a table, and half as many bytes
 LINES: Final = 5  # lines of a value in a table
@@ -24,11 +25,12 @@ _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 class DisplayValue:
     """A formatted value. `text` is a short preview."""
 
-    kind: str  # text, empty, number, truth, bytes, null, cleared or unmaterialized
+    kind: str  # text, empty, number, truth, bytes, attachment, null, cleared or unmaterialized
     text: str
     large: str = ""  # the full size, if `text` is truncated
     inside: str = ""  # the expanded text
     whole: bool = True  # whether `inside`, or else `text`, is complete
+    href: str = ""  # the URL that downloads an attachment
 
 
 CLEARED: Final = DisplayValue("cleared", "cleared")
@@ -44,6 +46,13 @@ def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
         return _NULL
     if isinstance(value, bytes):
         return _bytes_shown(value, inside, most)
+    if isinstance(value, LargeValue):  # only in an event
+        return DisplayValue("unmaterialized", f"a large value of {size(value.blob.size)}")
+    if isinstance(value, str) and (attachment := Attachment.parse(value)):
+        href = address("/tables/attachment", attachment=value)
+        return DisplayValue(
+            "attachment", shown(attachment.name or "attachment", most), size(attachment.size), href=href
+        )
     if value == "":
         return _EMPTY
     if isinstance(value, str):

@@ -16,13 +16,15 @@ from meshnode.features.table_files.formats import MEDIA_TYPES
 
 
 class Download(StreamingResponse):
-    """Closes the export when the response ends, so that a cancelled download releases its database snapshot."""
+    """Closes its source when the response ends, so that a cancelled download releases its database snapshot."""
 
-    def __init__(self, first: ExportChunk, rest: AsyncIterator[ExportChunk], name: str, media_type: str) -> None:
-        async def body() -> AsyncIterator[str]:
-            yield first.text
+    def __init__(
+        self, first: ExportChunk | bytes, rest: AsyncIterator[ExportChunk | bytes], name: str, media_type: str
+    ) -> None:
+        async def body() -> AsyncIterator[str | bytes]:
+            yield first if isinstance(first, bytes) else first.text
             async for chunk in rest:
-                yield chunk.text
+                yield chunk if isinstance(chunk, bytes) else chunk.text
 
         disposition = f"attachment; filename*=UTF-8''{quote(name, safe='')}"
         super().__init__(body(), media_type=media_type, headers={"Content-Disposition": disposition})

@@ -12,6 +12,7 @@ from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages import export, revert, row, rows
+from meshnode.control.web.pages.attachments import download_attachment
 from meshnode.model.policy import TableClass
 
 LINES: Final = 500  # most tables shown; `meshnode table list` lists all
@@ -65,6 +66,10 @@ PAGE: Final = Page(
     "t",
     fragments=(Fragment("tables", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _tables),),
     actions={"digest": _digest, "request-sync": _request_sync, "classify": _classify, "confirm-revert": revert.confirm},
-    resources={"/tables/value": row.full_value, "/tables/export": export.download_table},
+    resources={
+        "/tables/value": row.full_value,
+        "/tables/export": export.download_table,
+        "/tables/attachment": download_attachment,
+    },
 )
 PARTS: Final = (rows.page([(each.value, CLASS_DESCRIPTIONS[each.value]) for each in TableClass]), row.PAGE, revert.PAGE)
