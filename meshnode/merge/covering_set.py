@@ -60,5 +60,9 @@ class CoveringSet:
             self._columns.setdefault(name, []).append(kinds[name])
         return True
 
+    def supersedes(self, name: str, value: Cell) -> bool:
+        """Return whether this cell of the next lower event can never win, even if the event is kept."""
+        return self._deleted or self._covered(name, self._acceptance(value))
+
     def _covered(self, name: str, mask: int) -> bool:
         return any(mask & ~taken == 0 for taken in self._columns.get(name, ()))

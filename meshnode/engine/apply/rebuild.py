@@ -15,9 +15,11 @@ from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.merge.rows import RowFold, RowState
+from meshnode.model.blobs import reference_in
 from meshnode.model.event import Event
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
+from meshnode.store.blobs import references
 from meshnode.store.log import event_log, gaps, pending_evictions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -132,11 +134,19 @@ class Rebuild:
             if key is not None:
                 state, reason = before.get(key_bytes, (None, None))
                 fold = self._folded(tx, state, evidence)
+                self._reclaim_blobs(tx, key_bytes, fold)
                 updates.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
                 _note_partial(self._context, tx, self._entry, self._destination, updates[-1])
         self.rewritten += self._restater(tx).write(updates)
         self.after = page[-1][0]
         return True
+
+    def _reclaim_blobs(self, tx: Tx, key_bytes: bytes, fold: RowFold) -> None:
+        """Index the row's blobs again. Compaction lets go of a replaced one, which a purge can make current."""
+        current = {found.blob for found in map(reference_in, fold.values.values()) if found is not None}
+        for position, event in event_log.of_row(tx, self._destination.no, key_bytes) if current else ():
+            if current.intersection(each.blob for each in event.references().values()) - references.at(tx, position):
+                references.add(tx, position, self._context.sites.number(tx, event.site), self._destination.no, event)
 
     def _restater(self, tx: Tx) -> Rematerializer:
         """Return the row writer, which by default reports changes as caused by a purge."""

@@ -26,7 +26,7 @@ from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.queries import presentable
 
-_NO_CONTENT: Final = "changes to column {} are left out where a large value has not arrived on this device"
+_NO_CONTENT: Final = "changes to column {} are left out where this device lacks the content of a large value"
 
 
 def row_history(history: TableHistory, key: Values, before: str | None, limit: int) -> RowHistory:

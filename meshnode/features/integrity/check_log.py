@@ -11,7 +11,6 @@ from meshnode.features.integrity.findings import Findings, note
 from meshnode.model.event import Event, open_event_untrusted
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
-from meshnode.store.blobs import references
 from meshnode.store.log import event_counts, event_log, removed_ranges
 from meshnode.store.sqlite import meta, row_hashes
 from meshnode.store.sqlite.database import Tx
@@ -20,7 +19,7 @@ from meshnode.store.sqlite.u64 import from_sql
 
 KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
 
-_UNINDEXED: Final = "the index by row or by blob lacks the event"
+_UNINDEXED: Final = "the index by row lacks the event"
 _MISLABELLED: Final = "its columns do not match the event"
 
 
@@ -51,7 +50,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
         last = position
         site, hlc = sites.site_of(tx, site_no), Hlc(from_sql(physical), from_sql(logical))
         event, fault = check_log_row(StoredRow(site, hlc, prefix, names.get(table_no), bytes(data)), mesh_id, key_of)
-        if event and not fault and not _is_indexed(tx, position, table_no, event):
+        if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes)):
             fault = _UNINDEXED
         newest = newest if event is None or position < rewound_at else max(newest, hlc)
         if fault:
@@ -69,12 +68,6 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
         findings.add_difference("", "next position", f"{upcoming} is already used: the log ends at {last}")
         findings.mendable.last = last
     _check_gap(tx, findings, last, upcoming)
-
-
-def _is_indexed(tx: Tx, position: int, table_no: int, event: Event) -> bool:
-    if event.referring and references.at(tx, position) != {each.blob for each in event.references().values()}:
-        return False
-    return row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes))
 
 
 def check_log_row(row: StoredRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Event | None, str]:

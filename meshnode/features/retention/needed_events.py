@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
+from meshnode.model.blobs import Blob
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
@@ -24,6 +25,12 @@ class NeededEvents:
         self._covering = CoveringSet(acceptance)
         self._restorable = restorable
         self._insert = insert
+
+    def unneeded_blobs(self, event: Event) -> set[Blob]:
+        """Return the blobs that only superseded cells of the next lower event refer to. Call this before `needs`."""
+        cells, found = event.columns or {}, event.references()
+        needed = {each.blob for name, each in found.items() if not self._covering.supersedes(name, cells[name])}
+        return {each.blob for each in found.values()} - needed
 
     def needs(self, event: Event) -> bool:
         """Return whether the next lower event must be kept."""

@@ -19,7 +19,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, hlc_of_rank
-from meshnode.store.blobs import waiting_rows
+from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
@@ -132,6 +132,9 @@ class Sweep:
                 withheld = {key: reason is not None}
             if key not in self._needed:
                 self._needed[key] = filters.of(key, state)
+            unneeded = self._needed[key].unneeded_blobs(event) if event.referring else set()
+            if unneeded and self._choice(event, Row(needed=False, withheld=withheld[key])):
+                references.release(tx, place.position, unneeded)
             needed = self._needed[key].needs(event)
             if self._choice(event, Row(needed, withheld[key])):
                 gaps[place.position] = self._gap(event, state, needed=needed)

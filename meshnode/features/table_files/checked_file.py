@@ -74,7 +74,7 @@ class CheckedFile:
             if isinstance(change, BadRow):
                 continue
             size = values_size(change.key) + values_size(change.columns)
-            if len(batch) == ROWS_PER_IMPORT or characters + size > BATCH_CHARACTERS:
+            if len(batch) == ROWS_PER_IMPORT or (batch and characters + size > BATCH_CHARACTERS):
                 yield batch
                 batch, characters = [], 0
             batch.append((line, change))

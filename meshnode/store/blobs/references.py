@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from meshnode.model.blobs import Attachment, Blob
@@ -21,7 +22,6 @@ class Reference(NamedTuple):
 
 def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Index an event. From now on, the log decides how long its blobs are kept."""
-    tx.execute("DELETE FROM meshnode_blob_refs WHERE position = ?", (position,))
     for each in event.references().values():
         number = content.expect(tx, each.blob)
         tx.execute(
@@ -32,6 +32,15 @@ def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> Non
         holders.clear(tx, number)  # they may have collected it since
         holders.add(tx, site_no, [number])
     tx.blobs_touched = True
+
+
+def release(tx: Tx, position: int, blobs: Iterable[Blob]) -> None:
+    """Let go of blobs whose cells were replaced, in an event that is kept for its other cells."""
+    tx.executemany(
+        "DELETE FROM meshnode_blob_refs WHERE position = ?"
+        " AND blob_no = (SELECT no FROM meshnode_blobs WHERE hash = ? AND size = ?)",
+        [(position, *blob) for blob in blobs],
+    )
 
 
 def to_blob(tx: Tx, blob_no: int) -> list[Reference]:

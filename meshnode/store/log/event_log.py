@@ -270,7 +270,6 @@ def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: E
         (*_row(position, site_no, table_no, APPLIED, event)[1:6], position),
     )
     row_hashes.add(tx, [row_hashes.entry(position, table_no, event.key_bytes)])
-    references.add(tx, position, site_no, table_no, event)
 
 
 def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[tuple[int, bytes | None]]:

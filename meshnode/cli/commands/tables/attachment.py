@@ -17,6 +17,7 @@ from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.common import Values
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table, parse_fields
+from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import NotFoundError, TransportError, UsageError
@@ -41,6 +42,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
             metavar="SECONDS",
             help="give up after this long without progress (default: %(default)g)",
         )
+    for each in actions.choices.values():
+        add_global_options(each)
 
 
 def _action(

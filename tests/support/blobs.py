@@ -1,0 +1,64 @@
+"""Content for tests of large values and attachments, and ways to hold it back."""
+
+import asyncio
+import random
+from dataclasses import dataclass
+
+from meshnode import Attachment
+from meshnode.engine.apply import content_retry
+from meshnode.limits import MIB
+from meshnode.model.blobs import LargeValue
+from meshnode.store.blobs import content, large_values
+
+LARGE = MIB + MIB // 4
+
+
+@dataclass
+class Note:
+    id: str
+    title: str = ""
+    data: bytes | None = None
+    text: str | None = None
+    file: Attachment | None = None
+
+
+def data(seed, size=LARGE):
+    return random.Random(seed).randbytes(size)
+
+
+async def notes(*nodes):
+    return [await node.table("notes", Note).create(key="id") for node in nodes]
+
+
+async def read(node, attachment, **options):
+    return b"".join([piece async for piece in node.read_attachment(attachment, **options)])
+
+
+async def sql(node, query):
+    return await node.storage.read(lambda tx: tx.execute(query).fetchall())
+
+
+async def chunks(node):
+    return (await sql(node, "SELECT count(data) FROM meshnode_blob_chunks"))[0][0]
+
+
+async def eventually(condition):
+    async with asyncio.timeout(30):
+        while not await condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def notice_kinds(node):
+    return {notice.kind for notice in await node.notices()}
+
+
+def supply(engine, *values):
+    """Give an engine this content, as a transfer would, and let its rows follow."""
+    engine.context.transact(lambda tx: [large_values.store(tx, value) for value in values])
+    while engine.context.transact(lambda tx: content_retry.step(engine.context, tx)):
+        pass
+
+
+def stall(engine, value):
+    """Record that no member has this content."""
+    engine.context.transact(lambda tx: content.set_problem(tx, [LargeValue.of(value).blob], "unavailable"))
