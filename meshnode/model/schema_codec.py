@@ -1,4 +1,4 @@
-"""Sign, parse and validate schema records: table definitions and version changes (profile §21)."""
+"""Sign, parse and validate schema records (profile §21)."""
 
 from __future__ import annotations
 
@@ -16,24 +16,28 @@ from meshnode.errors import CodecError, MalformedError
 from meshnode.model.event import is_reserved
 from meshnode.model.hlc import U64_MAX, Hlc
 from meshnode.model.schema_records import (
+    CHECKSUM_MASK,
     MAX_STEPS,
     STEP_BYTES,
     ColumnDefinition,
     FileTable,
+    HistoryCut,
     SchemaBody,
     TableDefinition,
     VersionChange,
 )
-from meshnode.model.site import SiteKey
+from meshnode.model.site import SITE_BYTES, SiteKey
 from meshnode.model.type_names import is_type_name
 
 TABLE: Final = "sovm/ssp-table-v1"
 VERSION: Final = "sovm/ssp-version-v1"
+CUT: Final = "sovm/ssp-cut-v1"
 ON_DELETE: Final = frozenset(("NO ACTION", "RESTRICT", "SET NULL", "SET DEFAULT", "CASCADE"))
 
-_BODIES: Final[dict[str, type[TableDefinition] | type[VersionChange]]] = {
+_BODIES: Final[dict[str, type[SchemaBody]]] = {
     TABLE: TableDefinition,
     VERSION: VersionChange,
+    CUT: HistoryCut,
 }
 _INT64: Final = range(-(2**63), 2**63)
 _LABEL_BYTES: Final = 1024
@@ -64,7 +68,7 @@ def _encode_body(body: SchemaBody) -> bytes:
 
 def seal_schema_record(key: SiteKey, mesh_id: bytes, body: SchemaBody) -> SchemaRecord:
     """Sign a body. Raises MalformedError if peers would drop the record."""
-    content_type = TABLE if isinstance(body, TableDefinition) else VERSION
+    content_type = next(name for name, kind in _BODIES.items() if isinstance(body, kind))
     data = cose.seal(content_type, key.site, _encode_body(body), external_aad=mesh_id, sign=key.sign)
     return parse_schema_record_untrusted(split_schema_record_untrusted(data), data)
 
@@ -93,6 +97,8 @@ def parse_schema_record_untrusted(envelope: cose.Envelope, data: bytes) -> Schem
     _check_hlc(body.issued)
     if isinstance(body, TableDefinition):
         _check_table(body)
+    elif isinstance(body, HistoryCut):
+        _check_cut(body)
     else:
         _check_version(body)
     return SchemaRecord(blake3_256(data), envelope.kid, data, body)
@@ -154,6 +160,17 @@ def _check_file(file: FileTable) -> None:
         _require(len(reference.parent_columns) in (0, len(reference.columns)), "a foreign key's sides must match")
         _check_names((reference.parent, *reference.columns, *reference.parent_columns))
         _require(reference.on_delete in ON_DELETE, "on_delete must be an SQL foreign key action")
+
+
+def _check_cut(cut: HistoryCut) -> None:
+    _check_names((cut.schema, cut.table))
+    _require(not is_reserved(cut.schema, cut.table), "the table's name is reserved")
+    _require(all(0 <= each <= U64_MAX for each in (cut.until_ms, cut.erased_ms)), "a time must not be negative")
+    _require(len(cut.authors) <= limits.FRONTIER_SITES, f"a cut has at most {limits.FRONTIER_SITES} authors")
+    for author in cut.authors:
+        _check_hlc(author.newest)
+        _require(len(author.site) == SITE_BYTES, f"a site id has {SITE_BYTES} bytes")
+        _require(0 <= author.events <= U64_MAX and 0 <= (author.checksum or 0) <= CHECKSUM_MASK, "invalid sums")
 
 
 def _check_version(change: VersionChange) -> None:

@@ -1,4 +1,4 @@
-"""The signed statements of feature `schema`: how a member defines a table, and the version of its adopted files.
+"""The signed statements of feature `schema`: a member's table definitions, file versions and history cuts.
 
 They describe their signer's tables only. A mesh's view of a table is derived from the statements of all members.
 """
@@ -13,6 +13,7 @@ from meshnode.model.hlc import ZERO, Hlc
 
 STEP_BYTES: Final = 6
 MAX_STEPS: Final = 2048
+CHECKSUM_MASK: Final = 2**48 - 1
 
 
 class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,7 +84,28 @@ class VersionChange(msgspec.Struct, frozen=True):
     issued: Hlc = ZERO
 
 
-SchemaBody: TypeAlias = TableDefinition | VersionChange
+class AuthorSum(msgspec.Struct, frozen=True, array_like=True):
+    """A summary of one author's events in a table, up to the clock `newest`."""
+
+    site: bytes
+    newest: Hlc
+    events: int
+    checksum: int | None  # None if the signer lost events that it could not count
+
+
+class HistoryCut(msgspec.Struct, frozen=True):
+    """Says that the signer may send a table without some of these events. It replaces its earlier cuts of the table."""
+
+    schema: str
+    table: str
+    authors: tuple[AuthorSum, ...] = ()  # every event that the signer has held, whether it keeps it or not
+    until_ms: int = 0  # superseded events up to this time may be left out
+    erased_ms: int = 0  # up to this time, so may events that rows depend on
+    raw: bool = False
+    issued: Hlc = ZERO
+
+
+SchemaBody: TypeAlias = TableDefinition | VersionChange | HistoryCut
 
 B = TypeVar("B", bound=SchemaBody)
 

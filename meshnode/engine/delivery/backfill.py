@@ -14,6 +14,7 @@ from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
+from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
@@ -209,6 +210,7 @@ def _is_needed(
         if table_no not in cursor.thinned:
             cursor.thinned.add(table_no)
             gaps.note_sent_covering(tx, table_no)
+            announce_cut(context, tx, context.tables.numbered(tx, table_no))
         return False
     return _needs_resend(backfill, stream, own_no, place.position, site_no)
 

@@ -13,12 +13,11 @@ from typing import Final
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import cancel_table_request, request_tables_again, resend_table
 from meshnode.engine.delivery.outbox import reopen
+from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.errors import CorruptStateError, NotFoundError
 from meshnode.model.policy import Policy, TableClass
-from meshnode.model.scope import WILDCARD, added_patterns
+from meshnode.model.scope import added_patterns
 from meshnode.store.delivery import outbound_stream, policies
-from meshnode.store.log import history_gaps
-from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -93,15 +92,13 @@ def _take_effect(
     if narrower:
         _discard_staged(context, tx, linked)
     offered = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
+    for entry in offered:  # new events may overtake the covering set, which would announce the cut too late
+        if entry.no is not None:
+            announce_cut(context, tx, entry)
     takes = context.policy.takes
     tables = [(each.schema, each.name) for each in wider if takes(each.schema, each.name, each.table_class)]
     classes = policies.classes(tx)
     tables += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
-    if tables:  # they arrive without their superseded events
-        now_ms = context.env.wall_ms()
-        for pair in tables:
-            number = context.tables.entry(tx, *pair).no if WILDCARD not in pair else None
-            history_gaps.record(tx, number or history_gaps.ALL_TABLES, Gap(history_gaps.OPTED_IN, now_ms, now_ms))
     asked = request_tables_again(context, tx, list(dict.fromkeys(tables)), covering=True)
     return PolicyChange(
         bool(narrower), bool(offered) or asked > 0, before.scope.patterns != context.policy.scope.patterns

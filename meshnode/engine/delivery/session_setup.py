@@ -19,11 +19,12 @@ from meshnode.model.hlc import ZERO, Hlc, future_limit
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import bundles, frontier, inbound, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, notices
+from meshnode.store.log import event_log, history_gaps, notices
+from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.watermarks import abandon_rejected, all_watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import FEATURE_VOID, Hello
+from meshnode.wire.frames import FEATURE_SCHEMA, FEATURE_VOID, Hello
 from meshnode.wire.stream_state import LinkState, OutboundStream
 
 MAX_HLC_SITES = 1024  # sites listed in our hello, newest first; keeps the frame well below its size limit
@@ -69,6 +70,9 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     """Store an accepted hello. Call this before staging frames for its connection."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
+    if FEATURE_SCHEMA not in hello.features:
+        gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)
+        history_gaps.record(tx, None, gap)
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # the clocks agree again
     if hello.hlc != ZERO:

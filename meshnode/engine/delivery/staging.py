@@ -20,6 +20,7 @@ from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
 from meshnode.store.delivery import frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
 from meshnode.store.delivery.schema_filter import SchemaFilter, resend_if_changed
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import (
     FEATURE_DEFLATE,
@@ -76,6 +77,7 @@ class FrameStager:
         self._in_flight = False
         self._backfill_looked = False
         self._backfill_left = False  # a backfill needs more steps
+        self._backfill_cut = False  # a backfill has signed a history cut, which must precede its events
         self._offer_in_flight = False
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
@@ -216,6 +218,9 @@ class FrameStager:
         return True
 
     def _events_again(self) -> bool:
+        if self._backfill_cut:
+            self._backfill_cut = self._new_records()
+            return True
         due = resend_queue.due(self._tx, self._stream, resend_queue.EVENT, self._batch)
         if not due:
             return self._backfill()
@@ -230,7 +235,9 @@ class FrameStager:
         if self._backfill_looked:
             return False
         self._backfill_looked = True
+        generation = schema_records.generation(self._tx)
         self._backfill_left = backfill.step(self._context, self._tx, self._stream)
+        self._backfill_cut = schema_records.generation(self._tx) != generation
         return True
 
     def _new_events(self) -> bool:

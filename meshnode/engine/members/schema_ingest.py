@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING
 
 from meshnode.codec.cose import check_envelope
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.members.history_cuts import record_cut
+from meshnode.engine.members.schema_signing import store_within_quota
 from meshnode.errors import EnvelopeError
-from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
-from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
-from meshnode.model.schema_records import TableDefinition
+from meshnode.model.schema_codec import parse_schema_record_untrusted, split_schema_record_untrusted
+from meshnode.model.schema_records import HistoryCut, TableDefinition
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 
@@ -41,19 +42,10 @@ def add_schema_records_untrusted(
             stored = store_within_quota(context, tx, record)
             if stored and isinstance(record.body, TableDefinition) and any(c.former_names for c in record.body.columns):
                 context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
+            if isinstance(record.body, HistoryCut) and stored and peer is not None:
+                record_cut(context, tx, record.signer, record.body)
             added, dropped = added + stored, dropped + (not stored)
     if added:
         context.schema_records_added += added
         context.on_definitions(context, tx)
     return added, dropped
-
-
-def store_within_quota(context: Context, tx: Tx, record: SchemaRecord) -> bool:
-    """Store a verified record, or record a notice if its signer's quota is full. Return whether it was stored."""
-    usage = schema_records.usage_with(tx, record)
-    if usage.records > SCHEMA_RECORDS_PER_SIGNER or usage.size > SCHEMA_BYTES_PER_SIGNER:
-        limit = f"{SCHEMA_RECORDS_PER_SIGNER} table definitions and versions, or {SCHEMA_BYTES_PER_SIGNER // MIB} MiB"
-        context.record_notice(tx, "schema-limit", record.signer, f"a device can publish at most {limit}")
-        return False
-    schema_records.insert(tx, record)
-    return True

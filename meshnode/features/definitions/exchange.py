@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
 from meshnode.engine.schema import column_renames
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.definitions.describe import definition_of
@@ -30,6 +31,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
 
 def _publish_tables(context: Context, tx: Tx, sources: Sources, known: dict[int, Origin]) -> None:
     for entry in context.tables.registered(tx):
+        announce_unmeasured_gaps(context, tx, entry)
         table = context.destination(tx, entry)
         if table is None:
             continue

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 from typing import Final
 
 from meshnode.model.event import Event
 from meshnode.model.formatting import time_text
-from meshnode.model.hlc import ZERO
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.schema_records import TableDefinition
-from meshnode.store.log import history_gaps, removed_ranges
+from meshnode.model.site import short_text
+from meshnode.runtime.site_lookup import named_sites
+from meshnode.store.log import history_gaps, removed_ranges, watermarks
 from meshnode.store.log.event_counts import CHUNK_BITS
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 
-_JOINED: Final = "joined"
 _NOT_SYNCED: Final = "not synced"
 _CAUSES: Final = {
     removed_ranges.COMPACTED: "the log was compacted",
@@ -25,60 +27,99 @@ _CAUSES: Final = {
     history_gaps.EVICTED_ALL: "old events were evicted",
     removed_ranges.LOST: "events were lost to damage",
     history_gaps.OPTED_IN: "this device opted into the table later",
-    _JOINED: "this device joined later, and cannot tell whether the others had compacted their logs",
     _NOT_SYNCED: "the table was not synced yet",
+}
+_PEER_CAUSES: Final = {
+    history_gaps.NOT_SENT: "{} compacted, evicted or left out events before they reached this device",
+    history_gaps.EVICTED_ALL: "{} evicted or lost events before they reached this device",
+    history_gaps.OLD_PEER: "{} ran an older release, which does not report the events that it compacts or evicts",
 }
 
 
 class Completeness:
     """The gaps in one table's history."""
 
-    def __init__(self, tx: Tx, table_no: int, membership: Membership, definitions: Iterable[TableDefinition]) -> None:
-        self._log_gaps = history_gaps.of_table(tx, table_no)
-        self._tx, self._table_no, self._definitions = tx, table_no, definitions
+    def __init__(
+        self, tx: Tx, table: TableEntry, membership: Membership, definitions: Iterable[TableDefinition]
+    ) -> None:
+        self._tx, self._table, self._membership, self._definitions = tx, table, membership, definitions
         later = sorted(membership.members(), key=lambda each: each.admitted_at)[1:]  # the first created the mesh
         self._joined = {member.site: member.admitted_at for member in later}
-        if joined := self._joined.get(meta.read_bytes(tx, meta.SITE)):
-            self._log_gaps.append(Gap(_JOINED, joined.physical, joined.physical))
+        self._own = meta.read_bytes(tx, meta.SITE)
 
-    @cached_property
-    def _gaps(self) -> list[Gap]:
-        """The log's gaps, and the time before the table was synced, whose rows look like later inserts."""
-        starts = [each.issued.physical for each in self._definitions] + _first_event_ms(self._tx, self._table_no)
-        begin_ms = min(starts, default=0)
-        return [*self._log_gaps, Gap(_NOT_SYNCED, begin_ms - 1, begin_ms)]
+    def is_last_write(self, written_ms: int, at_ms: int, next_ms: int) -> bool:
+        """Return whether no missing event can lie between a logged write and the time `at_ms`.
 
-    def is_last_write(self, written_ms: int, at_ms: int) -> bool:
-        """Return whether no missing event can lie between a logged write and the time `at_ms`."""
-        return all(written_ms > gap.until_ms or at_ms >= gap.exact_from_ms for gap in self._gaps)
-
-    def is_from_elsewhere(self, event: Event) -> bool:
-        """Return whether a device brought the event along when it joined, which leaves the row's history behind."""
-        return event.hlc < self._joined.get(event.site, ZERO)
+        `next_ms` is the time of the row's next logged event. A dropped event was superseded by a logged one, so a gap
+        that ends before `next_ms` has not affected the row.
+        """
+        is_synced = max(written_ms, at_ms) >= self._not_synced.exact_from_ms
+        return is_synced and self.has_preceding(written_ms, max(at_ms + 1, next_ms))
 
     def has_preceding(self, written_ms: int, event_ms: int) -> bool:
         """Return whether no missing event can lie between two logged ones."""
         return all(written_ms > gap.until_ms or event_ms > gap.exact_from_ms for gap in self._log_gaps)
 
-    def warnings(self, at_ms: int) -> list[str]:
-        """Describe the gaps that can affect the rows of this time."""
-        return _describe(gap for gap in self._gaps if at_ms < gap.exact_from_ms)
+    def doubt_about(self, event: Event, at_ms: int) -> str:
+        """Return why the author's earlier events, up to the time `at_ms`, may be missing, or an empty string."""
+        if event.hlc < self._joined.get(event.site, ZERO):
+            return f"{self._name(event.site)} brought rows along when it joined, without their history"
+        reached = self._reached.get(event.site, ZERO)
+        if event.site != self._own and reached < event.hlc and reached.physical <= at_ms:
+            return f"earlier changes by {self._name(event.site)} have not all arrived yet"
+        return ""
 
-    def log_warnings(self) -> list[str]:
-        """Describe the gaps that can hide events."""
-        return _describe(self._log_gaps)
+    def warnings(self, at_ms: int = -1) -> list[str]:
+        """Describe the gaps that can affect the rows of a time, or else all that can hide events."""
+        gaps = self._log_gaps if at_ms < 0 else [*self._log_gaps, self._not_synced]
+        return self._describe(gap for gap in gaps if at_ms < gap.exact_from_ms)
+
+    def old_peer_warnings(self, at_ms: int = -1) -> list[str]:
+        """Name the members that may have dropped events after this time without reporting it."""
+        old = (gap for gap in self._recorded if gap.reason == history_gaps.OLD_PEER)
+        return self._describe(gap for gap in old if at_ms < gap.exact_from_ms)
+
+    @cached_property
+    def _recorded(self) -> Sequence[Gap]:
+        return history_gaps.of_table(self._tx, self._table)
+
+    @cached_property
+    def _log_gaps(self) -> Sequence[Gap]:
+        gaps = (gap for gap in self._recorded if gap.reason != history_gaps.OLD_PEER)
+        return [gap for gap in gaps if not history_gaps.is_closed(self._tx, self._table, gap)]
+
+    @cached_property
+    def _not_synced(self) -> Gap:
+        """The time before the table was synced, whose rows look like later inserts."""
+        starts = [each.issued.physical for each in self._definitions] + _first_event_ms(self._tx, self._table.no)
+        begin_ms = min(starts, default=0)
+        return Gap(_NOT_SYNCED, begin_ms - 1, begin_ms)
+
+    @cached_property
+    def _reached(self) -> dict[bytes, Hlc]:
+        """The clock up to which each author's events have arrived in order."""
+        sites = dict(self._tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
+        groups = (group for group in watermarks.read_all(self._tx) if group.table_no == self._table.no)
+        return {sites[group.site_no]: group.applied if group.is_open else group.reached for group in groups}
+
+    @cached_property
+    def _names(self) -> dict[bytes, str]:
+        return {each.site: each.name for each in named_sites(self._tx, self._membership.members())}
+
+    def _name(self, site: bytes) -> str:
+        return self._names.get(site) or short_text(site)
+
+    def _describe(self, gaps: Iterable[Gap]) -> list[str]:
+        ends: dict[str, int] = {}
+        for gap in gaps:
+            cause = (_PEER_CAUSES if gap.site else _CAUSES).get(gap.reason, "events are missing")
+            cause = cause.format(self._name(gap.site)) if gap.site else cause
+            end_ms = gap.until_ms if gap.exact_from_ms == history_gaps.NEVER else gap.exact_from_ms
+            ends[cause] = max(ends.get(cause, 0), end_ms)
+        return [f"history before {time_text(end_ms)} may be incomplete: {cause}" for cause, end_ms in ends.items()]
 
 
-def _describe(gaps: Iterable[Gap]) -> list[str]:
-    ends: dict[str, int] = {}
-    for gap in gaps:
-        cause = _CAUSES.get(gap.reason, gap.reason)
-        end_ms = gap.until_ms if gap.exact_from_ms == history_gaps.NEVER else gap.exact_from_ms
-        ends[cause] = max(ends.get(cause, 0), end_ms)
-    return [f"history before {time_text(end_ms)} may be incomplete: {cause}" for cause, end_ms in ends.items()]
-
-
-def _first_event_ms(tx: Tx, table_no: int) -> list[int]:
+def _first_event_ms(tx: Tx, table_no: int | None) -> list[int]:
     """Return the earliest time among the table's first logged events, if there are any."""
     sql = "SELECT min(chunk) FROM meshnode_log_counts WHERE table_no = ? AND events > 0"
     (chunk,) = tx.execute(sql, (table_no,)).fetchone()

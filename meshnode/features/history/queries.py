@@ -99,6 +99,7 @@ class HistoryQueries:
             for steps in plan.steps(key):
                 for step in steps:
                     tally.add(step.view)
+            tally.add_warnings(plan.history.warnings(to_ms))
             return tally.report()
 
         await self._runtime.files.flush()

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.history import RevertedRow, RevertReport
-from meshnode.features.history.revert_plan import MISSING_HISTORY, RevertPlan
+from meshnode.features.history.revert_plan import RevertPlan
 from meshnode.features.history.row_history import changes_size
 from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite import meta
@@ -24,7 +24,7 @@ class Tally:
         self._table = history.table.text
         self._to_ms = plan.cutoff.at_ms
         self._position = meta.read_counter(history.tx, meta.NEXT_POSITION) - 1
-        self._gaps = history.completeness.warnings(self._to_ms)
+        self._doubts: dict[str, None] = {}
         self._actions = Counter[str]()
         self._reasons = Counter[str]()
         self._rows: list[RevertedRow] = []
@@ -39,6 +39,10 @@ class Tally:
             self._rows.append(row)
             self._room -= values_size(row.key) + changes_size(row.changes)
 
+    def add_warnings(self, warnings: Iterable[str]) -> None:
+        """Keep the reasons why the history of the planned rows may be incomplete."""
+        self._doubts.update(dict.fromkeys(warnings))
+
     def report(self, warnings: Sequence[str] = ()) -> RevertReport:
         """Return the report."""
         skips = [f"skipping {pluralize(count, 'row')}: {reason}" for reason, count in self._reasons.items()]
@@ -51,5 +55,5 @@ class Tally:
             skipped=self._actions["skip"],
             rows=self._rows,
             position=self._position,
-            warnings=[*(self._gaps if MISSING_HISTORY in self._reasons else ()), *skips, *warnings],
+            warnings=[*self._doubts, *skips, *warnings],
         )

@@ -25,11 +25,9 @@ from meshnode.store.tables.queries import presentable
 def row_history(history: TableHistory, key: Values, before: str | None, limit: int) -> RowHistory:
     """Return a page of a row's history, newest first."""
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
-    ranked = [
-        each
-        for incarnation, (key_bytes, _) in enumerate(history.states_of(key), 1)
-        for each in _entries(history, [event for _, event in history.events(key_bytes)], names, incarnation)
-    ]
+    rows = [[event for _, event in history.events(key_bytes)] for key_bytes, _ in history.states_of(key)]
+    ranked = [each for number, events in enumerate(rows, 1) for each in _entries(history, events, names, number)]
+    doubts = {history.completeness.doubt_about(event, event.hlc.physical) for events in rows for event in events}
     entries = [entry for _, entry in sorted(ranked, key=lambda each: each[0], reverse=True)]
     if before is not None:
         ids = [entry.event for entry in entries]
@@ -46,7 +44,7 @@ def row_history(history: TableHistory, key: Values, before: str | None, limit: i
         key=key,
         entries=page,
         more=len(page) < len(entries),
-        warnings=history.completeness.log_warnings(),
+        warnings=[*history.completeness.warnings(), *sorted(doubts - {""}), *history.completeness.old_peer_warnings()],
     )
 
 
@@ -82,7 +80,8 @@ def _entries(
             changes=cell_changes(shown, row.values, cells or {}),
             certain=history.completeness.has_preceding(
                 min(time_of(each or state.tombstone) for each in replaced), time_ms
-            ),
+            )
+            and not history.completeness.doubt_about(event, time_ms),
             incarnation=incarnation,
         )
         # A device signs a delete before it inserts a key again, which the user did not ask for.

@@ -78,7 +78,7 @@ def past_pages(
                 _create(copy, history.table)
                 _select(copy, history.table, search, order)  # reject an invalid condition before the copy is filled
             doubts = _fill(copy, history, Cutoff(at_ms))
-            warnings = history.completeness.warnings(at_ms) if doubts else []
+            warnings = history.warnings(at_ms)
         warnings += [f"{pluralize(doubts, 'row')} of the table may be wrong or missing"] if doubts else []
         with blaming(search.condition), time_limit(copy, search.timeout_s):
             copy.execute("CREATE TEMP TABLE meshnode_order (no INTEGER)")

@@ -41,25 +41,27 @@ class RevertService:
         self._transactions.check_outside()
         runtime = self._runtime
 
-        def next_batch(after: bytes, tx: Tx) -> tuple[Tally, list[list[Step]], bool]:
+        def next_batch(after: bytes, tally: Tally | None, tx: Tx) -> tuple[Tally, list[list[Step]], bool]:
             plan = plan_revert(tx, runtime, table, to_ms, by, previewed)
-            batch, size = [], 0
+            tally, batch, size, more = tally or Tally(plan), [], 0, False
             for steps in plan.steps(key, after):
                 batch.append(steps)
                 size += sum(len(step.key_bytes) + values_size(step.cells or {}) for step in steps)
                 if key is None and (len(batch) == BATCH_ROWS or size >= _BATCH_BYTES):
-                    return Tally(plan), batch, True
-            return Tally(plan), batch, False
+                    more = True
+                    break
+            tally.add_warnings(plan.history.warnings(to_ms))
+            return tally, batch, more
 
         await runtime.files.flush()
         hidden = await runtime.storage.read(_hidden_rows)
-        tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, b""))
+        tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, b"", None))
         while batch:
             for row in await runtime.write(partial(_write, table, batch)):
                 tally.add(row)
             if not more:
                 break
-            _, batch, more = await runtime.storage.read_isolated(partial(next_batch, batch[-1][-1].key_bytes))
+            _, batch, more = await runtime.storage.read_isolated(partial(next_batch, batch[-1][-1].key_bytes, tally))
         hidden = await runtime.storage.read(_hidden_rows) - hidden
         warning = f"an adopted file now hides {pluralize(hidden, 'more row')}; `meshnode conflicts` says why"
         return tally.report([warning] if hidden > 0 else [])

@@ -65,8 +65,9 @@ class TableHistory:
         self.table = self.rows.destination
         entry = self.rows.entry
         self.definitions = schema_records.definitions_of(tx, entry.schema, entry.name)
-        self.completeness = Completeness(tx, self.table.no, membership, self.definitions)
+        self.completeness = Completeness(tx, entry, membership, self.definitions)
         self.whole_rows = WholeRows(tx, entry, self.table)
+        self._doubts: set[str] = set()
 
     def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
         """Yield the encoded key and state of every live or deleted row after a key."""
@@ -111,23 +112,33 @@ class TableHistory:
         known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]
         past = fold(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
 
+        undone = [event for _, event in events if cutoff.excludes(event.rank)]
+        next_ms = undone[0].hlc.physical if undone else 0
+
         def is_last(rank: Rank | None) -> bool:
-            return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms)
+            return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms, next_ms)
 
         if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again
             changed = self.table.columns.keys() - unchanged.keys()
         else:
             changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
-        undone = [event for _, event in events if cutoff.excludes(event.rank)]
+        doubts = set(filter(None, (self.completeness.doubt_about(event, cutoff.at_ms) for event in undone)))
         logged = {event.rank for event in undone}
         certain = (
             all(rank in logged for rank in _ranks(state) if cutoff.excludes(rank))
-            and not any(map(self.completeness.is_from_elsewhere, undone))
+            and not doubts
             and (bool(unchanged) or is_last(past.state.upsert))
             and (not past.state.exists or all(is_last(past.state.columns.get(name)) for name in changed))
             and all(name in past.values for name in unchanged if name in self.table.columns)
         )
-        return PastRow(past.state, past.values, certain or self._born_after(key, cutoff), events)
+        certain = certain or self._born_after(key, cutoff)
+        if not certain:
+            self._doubts.update(doubts or self.completeness.warnings(cutoff.at_ms))
+        return PastRow(past.state, past.values, certain, events)
+
+    def warnings(self, at_ms: int) -> list[str]:
+        """Say why the past rows read so far, of this time, may be wrong."""
+        return [*sorted(self._doubts), *self.completeness.old_peer_warnings(at_ms)]
 
     def _born_after(self, key: bytes, cutoff: Cutoff) -> bool:
         if not self.table.has_token or cutoff.site is not None:

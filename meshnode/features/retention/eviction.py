@@ -94,7 +94,8 @@ def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep
         return event.hlc < min(horizon, entry.horizon) and not keeps
 
     assert entry.no is not None
-    return Sweep(context, entry.no, choose, removed_ranges.EVICTED)
+    erased_ms = horizon.physical if everything else 0
+    return Sweep(context, entry.no, choose, removed_ranges.EVICTED, until_ms=horizon.physical, erased_ms=erased_ms)
 
 
 def _registered(context: Context, tx: Tx, schema: str, name: str) -> TableEntry:

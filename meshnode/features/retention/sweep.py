@@ -9,16 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
+from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.future_data import doubtful_above
 from meshnode.features.retention.needed_events import NeededByRow, NeededEvents
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, hlc_of_rank
+from meshnode.model.schema_records import AuthorSum
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
@@ -46,7 +49,15 @@ class Sweep:
     """One pass over a table. Call `step` until it returns False, and always call `finish`."""
 
     def __init__(
-        self, context: Context, table_no: int, choice: Choice, why: str, unconfirmed: Hlc | None = None
+        self,
+        context: Context,
+        table_no: int,
+        choice: Choice,
+        why: str,
+        unconfirmed: Hlc | None = None,
+        *,
+        until_ms: int = history_gaps.NEVER,
+        erased_ms: int = 0,
     ) -> None:
         self.events = 0
         self.bytes = 0
@@ -55,6 +66,8 @@ class Sweep:
         self._choice = choice
         self._why = why
         self._unconfirmed = unconfirmed  # see `NeededByRow`
+        self._announce = partial(announce_cut, until_ms=until_ms, erased_ms=erased_ms)
+        self._expected: tuple[AuthorSum, ...] | None = None  # the table's events before the first removal
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
@@ -135,10 +148,14 @@ class Sweep:
                 clocks[place.position] = event.site, event.hlc
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
+        if gone and self._expected is None:
+            self._expected = self._announce(self._context, tx, entry)
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
-        for gap in {gaps[position] for position in gone}:
-            history_gaps.record(tx, self._table_no, gap)
+        for reason in {gaps[position].reason for position in gone}:
+            alike = [gaps[position] for position in gone if gaps[position].reason == reason]
+            times = max(gap.until_ms for gap in alike), max(gap.exact_from_ms for gap in alike)
+            history_gaps.record(tx, entry, Gap(reason, *times, expected=self._expected))
         removed = [clocks[position] for position in gone]
         replay_bounds.record_removed(tx, self._context.site, removed)
         clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])

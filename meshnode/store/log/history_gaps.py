@@ -1,18 +1,33 @@
-"""Record which periods of a table's history may be missing from the log, so that past rows are never guessed."""
+"""Record which periods of a table's history may be missing from the log, so that past rows are never guessed.
+
+A gap lists what the log would hold without it, where that is known. It closes when those events arrive, by any path.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from msgspec import DecodeError, msgpack
+
+from meshnode.model.hlc import Hlc
+from meshnode.model.schema_records import CHECKSUM_MASK, AuthorSum
 from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.sqlite.u64 import from_sql, to_sql
 
-ALL_TABLES: Final = 0
+_ALL_TABLES: Final = ""
 NEVER: Final = 2**63 - 1
 
 # Reasons, besides those in `removed_ranges`.
 EVICTED_ALL: Final = "evicted all"
-OPTED_IN: Final = "opted in"
+OPTED_IN: Final = "opted in"  # under an older release
+NOT_SENT: Final = "not sent"
+OLD_PEER: Final = "old peer"  # not known to be a gap: the peer's release does not report what it drops
+
+# Two halves, because SQLite's sum() fails on overflow.
+_SUMS: Final = "count(*), sum(id_prefix >> 24 & 0xFFFFFF), sum(id_prefix & 0xFFFFFF)"
 
 
 class Gap(NamedTuple):
@@ -21,27 +36,97 @@ class Gap(NamedTuple):
     reason: str
     until_ms: int
     exact_from_ms: int = NEVER
+    site: bytes = b""  # the member that caused it, if that is not this device
+    expected: tuple[AuthorSum, ...] | None = None  # None if nothing can show that the gap has closed
 
 
-def record(tx: Tx, table_no: int, gap: Gap) -> None:
-    """Record a gap, widening any earlier one with the same reason."""
-    times = (min(gap.until_ms, NEVER), min(gap.exact_from_ms, NEVER))
+def record(tx: Tx, entry: TableEntry | None, gap: Gap) -> None:
+    """Record a gap in a table, or in all of them, widening any earlier one with the same cause."""
+    table, expected = _ALL_TABLES if entry is None else _name(entry), gap.expected
+    for earlier in _read(tx, "table_name = ? AND reason = ? AND site = ?", table, gap.reason, gap.site):
+        if earlier.expected is None or expected is None:
+            expected = None
+        else:
+            expected = tuple({each.site: each for each in (*earlier.expected, *expected)}.values())
+        gap = gap._replace(
+            until_ms=max(gap.until_ms, earlier.until_ms), exact_from_ms=max(gap.exact_from_ms, earlier.exact_from_ms)
+        )
+    times = min(gap.until_ms, NEVER), min(gap.exact_from_ms, NEVER)
     tx.execute(
-        "INSERT INTO meshnode_history_gaps VALUES (?, ?, ?, ?) ON CONFLICT (table_no, reason) DO UPDATE"
-        " SET until_ms = max(until_ms, excluded.until_ms), exact_from_ms = max(exact_from_ms, excluded.exact_from_ms)",
-        (table_no, gap.reason, *times),
+        "INSERT OR REPLACE INTO meshnode_history_gaps VALUES (?, ?, ?, ?, ?, ?)",
+        (table, gap.reason, gap.site, *times, None if expected is None else msgpack.encode(expected)),
     )
-
-
-def of_table(tx: Tx, table_no: int) -> list[Gap]:
-    """Return the recorded gaps that concern a table."""
-    found = tx.execute(
-        "SELECT reason, until_ms, exact_from_ms FROM meshnode_history_gaps WHERE table_no IN (?, ?)",
-        (ALL_TABLES, table_no),
-    )
-    return [Gap(*row) for row in found]
 
 
 def record_loss(tx: Tx, until_ms: int) -> None:
     """Record that damage may have taken any event up to this time."""
-    record(tx, ALL_TABLES, Gap(removed_ranges.LOST, until_ms))
+    record(tx, None, Gap(removed_ranges.LOST, until_ms))
+
+
+def of_table(tx: Tx, entry: TableEntry) -> list[Gap]:
+    """Return the recorded gaps that concern a table, including those that have closed since."""
+    return _read(tx, "table_name IN (?, ?)", _ALL_TABLES, _name(entry))
+
+
+def is_closed(tx: Tx, entry: TableEntry, gap: Gap) -> bool:
+    """Return whether the log has the events that a gap was missing."""
+    return gap.expected is not None and entry.no is not None and holds(tx, entry.no, gap.expected)
+
+
+def remove_closed(tx: Tx, entry: TableEntry) -> None:
+    """Delete a table's closed gaps, which would seem open again once more events are removed."""
+    sql = "DELETE FROM meshnode_history_gaps WHERE table_name = ? AND reason = ? AND site = ?"
+    closed = [gap for gap in of_table(tx, entry) if is_closed(tx, entry, gap)]
+    tx.executemany(sql, [(_name(entry), gap.reason, gap.site) for gap in closed])
+
+
+def holds(tx: Tx, table_no: int, expected: Iterable[AuthorSum]) -> bool:
+    """Return whether each author's logged events, up to the given clock, have the expected count and checksum."""
+    author = "site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND table_no = ?"
+    for each in expected:
+        total = f"SELECT total(events) FROM meshnode_log_counts WHERE {author}"  # noqa: S608  # constant SQL
+        if each.checksum is None or tx.execute(total, (each.site, table_no)).fetchone()[0] < each.events:
+            return False  # without reading the log
+        events, high, low = tx.execute(
+            f"SELECT {_SUMS} FROM meshnode_log WHERE {author} AND (physical, logical) <= (?, ?)",  # noqa: S608
+            (each.site, table_no, *map(to_sql, each.newest)),
+        ).fetchone()
+        if (events, _checksum(high, low)) != (each.events, each.checksum):
+            return False
+    return True
+
+
+def sums_after(tx: Tx, table_no: int, position: int) -> list[AuthorSum]:
+    """Sum a table's events after a log position, by author."""
+    rows = "FROM meshnode_log NOT INDEXED WHERE position > ? AND table_no = ?"
+    sums = []
+    for site_no, physical, events, high, low in tx.execute(
+        f"SELECT site_no, max(physical), {_SUMS} {rows} GROUP BY site_no", (position, table_no)
+    ).fetchall():
+        site, logical = tx.execute(
+            "SELECT (SELECT site FROM meshnode_sites WHERE no = ?), max(logical) FROM meshnode_log"
+            " WHERE site_no = ? AND physical = ? AND table_no = ?",
+            (site_no, site_no, physical, table_no),
+        ).fetchone()
+        sums.append(AuthorSum(site, Hlc(from_sql(physical), from_sql(logical)), events, _checksum(high, low)))
+    return sums
+
+
+def _name(entry: TableEntry) -> str:
+    return f"{entry.schema}.{entry.name}"  # a cut can arrive before the table has a number
+
+
+def _checksum(high: int | None, low: int | None) -> int:
+    return ((high or 0) << 24) + (low or 0) & CHECKSUM_MASK
+
+
+def _read(tx: Tx, condition: str, *values: object) -> list[Gap]:
+    sql = f"SELECT reason, until_ms, exact_from_ms, site, expected FROM meshnode_history_gaps WHERE {condition}"  # noqa: S608
+    return [Gap._make((*row, _decode(expected))) for *row, expected in tx.execute(sql, values).fetchall()]
+
+
+def _decode(expected: bytes | None) -> tuple[AuthorSum, ...] | None:
+    try:
+        return None if expected is None else msgpack.decode(expected, type=tuple[AuthorSum, ...])
+    except DecodeError:
+        return None  # a damaged gap stays open

@@ -1,4 +1,4 @@
-"""Store the members' table definitions and version changes (profile §21).
+"""Store the members' table definitions, version changes and history cuts (profile §21).
 
 They share their positions with the membership records, so one cursor per peer delivers both in order.
 """
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
-from meshnode.model.schema_records import Published, TableDefinition, VersionChange
+from meshnode.model.schema_records import HistoryCut, Published, TableDefinition, VersionChange
 from meshnode.store.log import records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
@@ -31,7 +31,7 @@ class Usage(NamedTuple):
 
 def definitions(tx: Queryable) -> list[Published[TableDefinition]]:
     """Return each signer's latest definition of each table, including this site's and those of removed tables."""
-    return _read(tx, "name IS NOT NULL ORDER BY schema, name, signer")
+    return _read(tx, "name IS NOT NULL AND NOT cut ORDER BY schema, name, signer")
 
 
 def version_changes(tx: Queryable) -> list[Published[VersionChange]]:
@@ -41,13 +41,20 @@ def version_changes(tx: Queryable) -> list[Published[VersionChange]]:
 
 def definition_by(tx: Queryable, signer: bytes, schema: str, table: str) -> TableDefinition | None:
     """Return a signer's latest definition of a table, or None if it has published none."""
-    found = _read(tx, "signer = ? AND schema = ? AND name = ?", signer, schema, table)
+    found = _read(tx, "signer = ? AND schema = ? AND name = ? AND NOT cut", signer, schema, table)
+    return found[0].body if found else None
+
+
+def cut_by(tx: Queryable, signer: bytes, schema: str, table: str) -> HistoryCut | None:
+    """Return a signer's latest history cut of a table, or None if it has published none."""
+    found = _read(tx, "signer = ? AND schema = ? AND name = ? AND cut", signer, schema, table)
     return found[0].body if found else None
 
 
 def definitions_of(tx: Queryable, schema: str, table: str) -> list[TableDefinition]:
     """Return each signer's latest definition of a table, oldest first."""
-    return [each.body for each in _read(tx, "schema = ? AND name = ? ORDER BY issued, signer", schema, table)]
+    found = _read(tx, "schema = ? AND name = ? AND NOT cut ORDER BY issued, signer", schema, table)
+    return [each.body for each in found]
 
 
 def generation(tx: Queryable) -> int:
@@ -80,9 +87,9 @@ def last_issued(tx: Queryable, signer: bytes) -> Hlc:
 
 
 def is_superseded(tx: Queryable, record: SchemaRecord) -> bool:
-    """Return whether a later definition of the same table by the same signer is stored."""
+    """Return whether a later record of the same kind and table by the same signer is stored."""
     row = tx.execute(
-        "SELECT 1 FROM meshnode_schema_records WHERE signer = ? AND schema = ? AND name = ?"
+        "SELECT 1 FROM meshnode_schema_records WHERE signer = ? AND schema = ? AND name = ? AND cut = ?"
         " AND (issued, record_id) > (?, ?)",
         (record.signer, *_table_of(record), _CLOCK.pack(*record.body.issued), record.record_id),
     ).fetchone()
@@ -93,34 +100,36 @@ def usage_with(tx: Queryable, record: SchemaRecord) -> Usage:
     """Return the storage that the record's signer would use once the record is stored."""
     count, size = tx.execute(
         "SELECT count(*), total(length(record)) FROM meshnode_schema_records"
-        " WHERE signer = ? AND (schema = ? AND name = ?) IS NOT 1",
+        " WHERE signer = ? AND (schema = ? AND name = ? AND cut = ?) IS NOT 1",
         (record.signer, *_table_of(record)),
     ).fetchone()
     return Usage(count + 1, int(size) + len(record.data))
 
 
 def insert(tx: Tx, record: SchemaRecord) -> None:
-    """Store a verified record at the next position, and delete the definition that it replaces."""
+    """Store a verified record at the next position, and delete the record that it replaces."""
     body = record.body
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_schema_records"
-        " (position, record_id, signer, issued, schema, name, raw, record) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+        " (position, record_id, signer, issued, schema, name, cut, raw, record) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
         (
             records.allocate_position(tx),
             record.record_id,
             record.signer,
             _CLOCK.pack(*body.issued),
             *_table_of(record),
-            isinstance(body, TableDefinition) and body.raw,
+            not isinstance(body, VersionChange) and body.raw,
             record.data,
         ),
     )
     meta.write(tx, _GENERATION, generation(tx) + 1)
 
 
-def _table_of(record: SchemaRecord) -> tuple[str, str] | tuple[None, None]:
+def _table_of(record: SchemaRecord) -> tuple[str | None, str | None, bool]:
     body = record.body
-    return (body.schema, body.table) if isinstance(body, TableDefinition) else (None, None)
+    if isinstance(body, VersionChange):
+        return None, None, False
+    return body.schema, body.table, isinstance(body, HistoryCut)
 
 
 def _read(tx: Queryable, clause: str, *values: object) -> list[Published[Any]]:

@@ -563,23 +563,30 @@ CREATE TABLE meshnode_log_rows (      -- an index of the log by row (row_hashes.
     PRIMARY KEY (range_no, row_hash, position)
 ) WITHOUT ROWID;
 
+ALTER TABLE meshnode_schema_records ADD COLUMN cut INTEGER NOT NULL DEFAULT 0;
+DROP INDEX meshnode_schema_records_table;
+CREATE UNIQUE INDEX meshnode_schema_records_table ON meshnode_schema_records (signer, schema, name, cut);
+
 CREATE TABLE meshnode_history_gaps (  -- periods of which the log may lack events (history_gaps.py)
-    table_no INTEGER NOT NULL,        -- 0: every table
+    table_name TEXT NOT NULL,         -- schema.name, or empty for every table
     reason TEXT NOT NULL,
+    site BLOB NOT NULL,
     until_ms INTEGER NOT NULL,
     exact_from_ms INTEGER NOT NULL,
-    PRIMARY KEY (table_no, reason)
+    expected BLOB,
+    PRIMARY KEY (table_name, reason, site)
 ) WITHOUT ROWID;
 -- Older formats did not record which events they dropped, so these gaps assume the worst.
 INSERT INTO meshnode_history_gaps
-    SELECT 0, why, newest, CASE why WHEN 'lost' THEN 9223372036854775807 ELSE newest END
-    FROM (SELECT why FROM meshnode_removed WHERE why IN ('compacted', 'lost')
-          UNION SELECT 'opted in' FROM meshnode_meta WHERE name = 'policy_generation' AND value > 1),
+    SELECT '', why, site, newest, CASE why WHEN 'lost' THEN 9223372036854775807 ELSE newest END, NULL
+    FROM (SELECT why, x'' AS site FROM meshnode_removed WHERE why IN ('compacted', 'lost')
+          UNION SELECT 'opted in', x'' FROM meshnode_meta WHERE name = 'policy_generation' AND value > 1
+          UNION SELECT 'old peer', site FROM meshnode_peers),
          (SELECT max(physical) AS newest FROM meshnode_log WHERE typeof(physical) = 'integer')
     WHERE newest NOT NULL;
-INSERT INTO meshnode_history_gaps
-    SELECT no, 'evicted all', horizon, 9223372036854775807
-    FROM (SELECT no, max(horizon_physical,
+INSERT OR IGNORE INTO meshnode_history_gaps
+    SELECT table_name, 'evicted all', x'', horizon, 9223372036854775807, NULL
+    FROM (SELECT schema || '.' || name AS table_name, max(horizon_physical,
                  coalesce((SELECT value FROM meshnode_meta WHERE name = 'former_horizon_' || no), 0)) AS horizon
           FROM meshnode_tables)
     WHERE horizon > 0;

@@ -75,3 +75,12 @@ async def test_a_revert_across_a_migration_keeps_renamed_and_added_columns_valid
     await sql("UPDATE items SET text = 'oops', done = 1 WHERE id = 1; DELETE FROM items WHERE id = 2")
     await node.revert("items", to_ms=then)
     assert await sql("SELECT * FROM items") == [(1, 1, "milk", 0), (2, 2, "report", 0)]
+
+
+async def test_values_that_a_migration_rewrote_are_not_reverted(app, clock):
+    node, sql = app
+    then = await mark(node, clock)
+    await sql("BEGIN; UPDATE items SET title = upper(title); PRAGMA user_version = 2; COMMIT")
+    report = await node.revert("items", to_ms=then)
+    assert (report.changed, report.skipped, "migration" in report.warnings[0]) == (0, 2, True)
+    assert await sql("SELECT title FROM items") == [("MILK",), ("REPORT",)]

@@ -64,6 +64,9 @@ def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock,
     with closing(sqlite3.connect(Home(home).database_path)) as db:
         db.executescript(
             "DROP TABLE meshnode_log_rows; DROP TABLE meshnode_history_gaps;"
+            "DELETE FROM meshnode_schema_records WHERE cut; DROP INDEX meshnode_schema_records_table;"
+            "ALTER TABLE meshnode_schema_records DROP COLUMN cut;"
+            "CREATE UNIQUE INDEX meshnode_schema_records_table ON meshnode_schema_records (signer, schema, name);"
             "UPDATE meshnode_meta SET value = 8 WHERE name = 'format'"
         )
     assert len(parsed(home, "history", "t", "id=apple")) == (1 if compacted else 2)

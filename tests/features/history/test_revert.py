@@ -162,7 +162,7 @@ async def test_a_device_that_joined_through_a_compacted_one_does_not_take_an_edi
     await b.add_table(T, {"id": "TEXT"}, {"x": "TEXT", "y": "INTEGER"})
     await devices.send(a, b)
     report = await b.revert(T, to_ms=then)
-    assert (report.changed, report.skipped, "joined later" in report.warnings[0]) == (0, 1, True)
+    assert (report.changed, report.skipped, "a compacted" in report.warnings[0]) == (0, 1, True)
     assert [each.certain for each in (await b.history(T, {"id": "k"})).entries] == [False]
 
 

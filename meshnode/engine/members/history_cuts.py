@@ -1,0 +1,100 @@
+"""Tell the members that this site sends a table without some of its history, and record what they tell (profile §21.4).
+
+A cut is a schema record, so on every path it arrives before the events that lack their predecessors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.members.schema_signing import sign_and_store
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.policy import TableClass
+from meshnode.model.schema_records import CHECKSUM_MASK, AuthorSum, HistoryCut
+from meshnode.store.log import history_gaps, schema_records, watermarks
+from meshnode.store.log.history_gaps import NEVER, Gap
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+
+if TYPE_CHECKING:  # read-only commands must not load the engine
+    from meshnode.engine.core.context import Context
+
+_SUMMED_TO: Final = "cut_summed_to_{}"  # meta key, per table: the last log position in this site's cut
+
+
+def announce_cut(
+    context: Context, tx: Tx, entry: TableEntry, *, until_ms: int = NEVER, erased_ms: int = 0
+) -> tuple[AuthorSum, ...]:
+    """Publish that the table's logged events before `until_ms` may be left out. Return their sums.
+
+    Call it before any of them is removed or skipped. Events before `erased_ms` may be left out even if rows need them.
+    """
+    assert entry.no is not None
+    history_gaps.remove_closed(tx, entry)
+    cut = latest = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
+    summed_to = meta.read(tx, _SUMMED_TO.format(entry.no)) or 0
+    if cut is None or history_gaps.holds(tx, entry.no, cut.authors):  # the log alone has every event so far
+        cut, summed_to = replace(cut, authors=()) if cut else HistoryCut(entry.schema, entry.name), 0
+    authors = _added(cut.authors, history_gaps.sums_after(tx, entry.no, summed_to))
+    if not authors:
+        return ()
+    until_ms = min(until_ms, max(each.newest.physical for each in authors))
+    for gap in _unmeasured_gaps(tx, entry):
+        authors = tuple(replace(each, checksum=None) for each in authors)
+        until_ms = max(until_ms, gap.until_ms)
+        erased_ms = max(erased_ms, gap.until_ms if gap.exact_from_ms == NEVER else 0)
+    cut = replace(
+        cut,
+        authors=authors,
+        until_ms=max(cut.until_ms, until_ms),
+        erased_ms=max(cut.erased_ms, erased_ms),
+        raw=entry.table_class is TableClass.RAW,
+    )
+    if cut == latest or sign_and_store(context, tx, cut, entry.text):
+        meta.write(tx, _SUMMED_TO.format(entry.no), context.next_position - 1)
+    return authors
+
+
+def announce_unmeasured_gaps(context: Context, tx: Tx, entry: TableEntry) -> None:
+    """Publish a cut for the events that were lost to damage, or dropped by an older release."""
+    if gaps := _unmeasured_gaps(tx, entry):
+        cut = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
+        is_announced = cut is not None and all(each.checksum is None for each in cut.authors)
+        if cut is None or not is_announced or cut.until_ms < max(gap.until_ms for gap in gaps):
+            announce_cut(context, tx, entry, until_ms=0)
+
+
+def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None:
+    """Record a gap if a member's cut covers events that have not arrived here yet."""
+    entry = context.tables.entry(tx, cut.schema, cut.table)
+    pending = tuple(each for each in cut.authors if _watermark(context, tx, entry, each.site) < each.newest)
+    if pending:
+        newest_ms = max(each.newest.physical for each in cut.authors)
+        until_ms = min(cut.until_ms, max(each.newest.physical for each in pending))
+        history_gaps.record(tx, entry, Gap(history_gaps.NOT_SENT, until_ms, newest_ms, signer, pending))
+        if any(_watermark(context, tx, entry, each.site).physical < cut.erased_ms for each in pending):
+            history_gaps.record(tx, entry, Gap(history_gaps.EVICTED_ALL, cut.erased_ms, NEVER, signer, pending))
+
+
+def _watermark(context: Context, tx: Tx, entry: TableEntry, site: bytes) -> Hlc:
+    site_no = context.sites.find(tx, site)
+    group = None if site_no is None or entry.no is None else watermarks.load(tx, site_no, entry.no)
+    return ZERO if group is None else group.applied
+
+
+def _unmeasured_gaps(tx: Tx, entry: TableEntry) -> list[Gap]:
+    gaps = history_gaps.of_table(tx, entry)
+    return [gap for gap in gaps if gap.expected is None and gap.reason != history_gaps.OLD_PEER]
+
+
+def _added(earlier: Iterable[AuthorSum], later: Iterable[AuthorSum]) -> tuple[AuthorSum, ...]:
+    sums = {each.site: each for each in earlier}
+    for new in later:
+        old = sums.get(new.site, AuthorSum(new.site, ZERO, 0, 0))
+        checksum = None if old.checksum is None or new.checksum is None else old.checksum + new.checksum & CHECKSUM_MASK
+        sums[new.site] = AuthorSum(new.site, max(old.newest, new.newest), old.events + new.events, checksum)
+    return tuple(sums[site] for site in sorted(sums))

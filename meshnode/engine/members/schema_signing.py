@@ -1,0 +1,50 @@
+"""Sign this site's schema records, and store any member's within its quota (profile §21)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from meshnode.errors import MalformedError
+from meshnode.limits import MIB, SCHEMA_BYTES_PER_SIGNER, SCHEMA_RECORDS_PER_SIGNER
+from meshnode.model.hlc import Hlc
+from meshnode.model.schema_codec import SchemaRecord, seal_schema_record
+from meshnode.model.schema_records import SchemaBody
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Tx
+
+if TYPE_CHECKING:  # read-only commands must not load the engine
+    from meshnode.engine.core.context import Context
+
+
+def sign_and_store(context: Context, tx: Tx, body: SchemaBody, table: str) -> bool:
+    """Fill in `issued`, then sign and store the body. Return whether it was stored.
+
+    Nothing is stored if the device has no key, or if the body is invalid or over a limit, which a notice reports.
+    """
+    if context.key is None:
+        return False
+    try:
+        record = seal_schema_record(context.key, context.mesh_id, replace(body, issued=_next_issued(context, tx)))
+    except MalformedError as error:
+        context.record_notice(tx, "schema-limit", None, f"not published to other devices: {error}", table=table)
+        return False
+    return store_within_quota(context, tx, record)
+
+
+def store_within_quota(context: Context, tx: Tx, record: SchemaRecord) -> bool:
+    """Store a verified record, or record a notice if its signer's quota is full. Return whether it was stored."""
+    usage = schema_records.usage_with(tx, record)
+    if usage.records > SCHEMA_RECORDS_PER_SIGNER or usage.size > SCHEMA_BYTES_PER_SIGNER:
+        limit = f"{SCHEMA_RECORDS_PER_SIGNER} table definitions and versions, or {SCHEMA_BYTES_PER_SIGNER // MIB} MiB"
+        context.record_notice(tx, "schema-limit", record.signer, f"a device can publish at most {limit}")
+        return False
+    schema_records.insert(tx, record)
+    return True
+
+
+def _next_issued(context: Context, tx: Tx) -> Hlc:
+    """Return a reading above this site's earlier records. The HLC does not tick: captured writes may be older."""
+    last = schema_records.last_issued(tx, context.site)
+    return max(Hlc(last.physical, last.logical + 1), Hlc(context.env.wall_ms(), 0), context.clock)
