@@ -283,10 +283,21 @@ class Operations:
         """
 
     @operation("table_export", raises=(NotFoundError,))
-    def export_text(self, table: str, *, format: str = "csv", bom: bool = True) -> AsyncIterator[ExportChunk]:
+    def export_text(
+        self,
+        table: str,
+        *,
+        format: str = "csv",
+        bom: bool = True,
+        where: str = "",
+        params: Sequence[Value] = (),
+        order_by: Sequence[str] = (),
+        at_ms: int | None = None,
+    ) -> AsyncIterator[ExportChunk]:
         """Yield the text that `export_table` would write, in chunks, for a download or a pipe. Encode it as UTF-8.
 
-        With `bom`, CSV and TSV start with a byte-order mark, which Excel needs to recognize UTF-8.
+        With `bom`, CSV and TSV start with a byte-order mark, which Excel needs to recognize UTF-8. The other arguments
+        select rows as in `find_rows`. Raises UsageError if the history that `at_ms` needs may be incomplete.
         """
 
     @operation("table_import", raises=(*_WRITING, FileFormatError))
@@ -322,13 +333,15 @@ class Operations:
         at_ms: int | None = None,
         limit: int | None = None,
         offset: int = 0,
+        hidden: bool = True,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         """Yield one or more pages of the rows that match the SQL condition `where`, now or at the Unix time `at_ms`.
 
         `params` are the values of the condition's `?` placeholders. Rows are sorted by the columns in `order_by`, where
-        a leading `-` means descending, and then by key. Raises UsageError if the condition is invalid, or if filtering
-        and sorting take longer than `timeout_s` seconds.
+        a leading `-` means descending and `+` ascending, and then by key. With `hidden=False`, the current rows that an
+        adopted file hides are left out. Raises UsageError if the condition is invalid, or if filtering and sorting take
+        longer than `timeout_s` seconds.
         """
 
     @operation("history_queries", waits=True)

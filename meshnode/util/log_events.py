@@ -41,6 +41,7 @@ class LogEvent(StrEnum):
     UNSAFE_HOME = "unsafe-home"  # WARNING: the home is on a network file system or in a synced folder: reason, advice
     RETIRED = "retired"  # WARNING: this device is no longer a member: reason
     COLUMN_TYPE = "column-type"  # WARNING: a table was given a type that SQLite treats as numeric: table, reason
+    UPGRADING = "upgrading"  # WARNING: a long database migration is running: work, percent
     WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, reason
     DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: an invalid datagram from any source
     TRANSPORT_FAULT = "transport-fault"  # WARNING: a local QUIC failure closed a connection: work

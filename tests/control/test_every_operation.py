@@ -242,6 +242,7 @@ async def test_joining_operations_answer_as_documented(tmp_path: Path) -> None:
     ):
         ask = Asker(Api(a.home.socket_path))
         assert await ask.fails("join", invite="typo") == (400, "InviteError")
+        assert await ask.fails("pair", device="") == (400, "UsageError")
         assert await ask.fails("pair-answer", code="000000", yes=True) == (404, "NotFoundError")
         assert (await ask("join", invite=await invite(b)))["inviter_name"] == "b"
         pairing = asyncio.create_task(ask("pair", device=(await c.nearby_open()).addresses[0], leave_members=True))

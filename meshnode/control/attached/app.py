@@ -249,6 +249,7 @@ class Attached(TableAccess):
         at_ms: int | None = None,
         limit: int | None = None,
         offset: int = 0,
+        hidden: bool = True,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         """Yield pages of a table's current or past rows, as `Node.find_rows` does."""
@@ -260,6 +261,7 @@ class Attached(TableAccess):
             at_ms=at_ms,
             limit=limit,
             offset=offset,
+            hidden=hidden,
             timeout_s=timeout_s,
         ):
             yield page

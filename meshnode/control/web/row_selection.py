@@ -51,6 +51,6 @@ def selection_of(table: TableView, query: Query, now_ms: int) -> Selection | Non
     return Selection(
         where=f"1 IN ({conditions})" if searched else "",
         params=[text] * len(searched),
-        order_by=[f"-{sort}" if query.get("descending") else sort] if sort else [],
+        order_by=[("-" if query.get("descending") else "+") + sort] if sort else [],
         at_ms=parse_local_time(at, now_ms) if at else None,
     )

@@ -109,6 +109,12 @@ def active_rows(tx: Tx) -> list[RowId]:
     return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active"))
 
 
+def hidden_keys(tx: Tx, table_no: int) -> set[bytes]:
+    """Return the encoded keys of a table's rows that its file does not show."""
+    found = tx.execute("SELECT key FROM meshnode_file_conflicts WHERE table_no = ? AND active = ?", (table_no, _ACTIVE))
+    return {key for (key,) in found}
+
+
 def awaiting_repair(tx: Tx) -> list[RowId]:
     """Return the rows that this device will repair as soon as it can."""
     return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active = 2"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -58,20 +58,16 @@ class HistoryQueries:
         at_ms: int | None = None,
         limit: int | None = None,
         offset: int = 0,
+        hidden: bool = True,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         async def stream() -> AsyncIterator[RowPage]:
             runtime = self._runtime
             runtime.check_open()
-            if params and not where:
-                raise UsageError("`params` needs a condition in `where`")
-            condition = condition_of(Where(where, *_parameters(params)), RowType.of(table, dict))
-            search = Search(table, condition, order_by, limit, offset, _time_limit(timeout_s))
+            search = search_of(table, where, params, order_by)
+            search = search._replace(limit=limit, offset=offset, timeout_s=_time_limit(timeout_s), hidden=hidden)
             await runtime.files.flush()
-            if at_ms is None:
-                pages = current_pages(runtime.storage, search)
-            else:
-                pages = past_pages(runtime.storage, search, _time("at_ms", at_ms), runtime.membership)
+            pages = find_pages(runtime, search, at_ms)
             thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-rows")
             try:
                 while page := await asyncio.wrap_future(thread.submit(next, pages, None)):
@@ -104,6 +100,21 @@ class HistoryQueries:
 
         await self._runtime.files.flush()
         return await self._runtime.storage.read_isolated(preview)
+
+
+def search_of(table: str, where: str, params: Sequence[Value], order_by: Sequence[str]) -> Search:
+    """Check the arguments that select rows."""
+    if params and not where:
+        raise UsageError("`params` needs a condition in `where`")
+    condition = condition_of(Where(where, *_parameters(params)), RowType.of(table, dict))
+    return Search(table, condition, order_by, None, 0, _LONGEST_S)
+
+
+def find_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Generator[RowPage]:
+    """Return the pages of the current or past rows. Read and close them on one thread, off the event loop."""
+    if at_ms is None:
+        return current_pages(runtime.storage, search)
+    return past_pages(runtime.storage, search, _time("at_ms", at_ms), runtime.membership)
 
 
 async def limited_query(

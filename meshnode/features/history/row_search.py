@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from meshnode.api.interface import PAGE_BYTES, ROWS_PER_PAGE, values_size
 from meshnode.api.views.common import RowView, parse_table
 from meshnode.api.views.history import RowPage
 from meshnode.errors import NotFoundError
+from meshnode.features.adoption import file_conflicts
 from meshnode.features.history.table_history import Cutoff, TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.features.tables.row_pages import RowPages, blaming, parse_order
@@ -24,6 +25,8 @@ from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
+_HIDDEN: Final = "left out {} that the adopted file hides; `meshnode conflicts` says why, and --hidden lists all"
+
 
 class Search(NamedTuple):
     """The arguments of `find_rows`."""
@@ -34,6 +37,7 @@ class Search(NamedTuple):
     limit: int | None
     offset: int
     timeout_s: float
+    hidden: bool = True
 
     def pages(self) -> RowPages:
         """Return the pager of current rows. Raises UsageError for an invalid order, limit or offset."""
@@ -50,18 +54,22 @@ class Search(NamedTuple):
 
 def current_pages(storage: Storage, search: Search) -> Generator[RowPage]:
     """Yield the matching rows. No snapshot stays open between pages."""
+    warnings: list[str] = []
 
     def rows() -> Iterator[tuple[RowView, bool]]:
         pages = search.pages()
         while not pages.done:
             with reader.snapshot() as tx:
-                search.order(queries.Table(tx, *parse_table(search.table)).destination)
+                table = queries.Table(tx, *parse_table(search.table)).destination
+                search.order(table)
+                hidden = set() if search.hidden else file_conflicts.hidden_keys(tx, table.no)
+                warnings[:] = [_HIDDEN.format(pluralize(len(hidden), "row"))] if hidden else []
                 with time_limit(tx, search.timeout_s):
-                    page = pages.read(tx)
+                    page = pages.read(tx, hidden)
             yield from ((row, True) for row in page)
 
     with closing(storage.open_reader()) as reader:
-        yield from _paged(rows(), [])
+        yield from _paged(rows(), warnings)
 
 
 def past_pages(

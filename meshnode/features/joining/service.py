@@ -70,6 +70,8 @@ class JoinService:
         from meshnode.features.pairing.nearby_guest import pair_as_guest  # loads QUIC
 
         self._runtime.check_open()
+        if not device.strip():
+            raise UsageError("`device` must be a name, an id or an address; `meshnode nearby` lists the open devices")
 
         async def handshake(key: SiteKey, config: Config, called: str) -> tuple[JoinedMesh, str]:
             return await pair_as_guest(config, key, called, device, self._ask, timeout_s)

@@ -10,7 +10,7 @@ from collections import defaultdict
 from typing import Final, NamedTuple
 
 from meshnode.model.hlc import Hlc
-from meshnode.store.log.event_counts import CHUNK_BITS
+from meshnode.store.log.event_counts import CHUNK_BITS, parts_after
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
@@ -61,14 +61,22 @@ def update_cache(tx: Tx) -> bool:
 
 
 def count_after(tx: Tx, site: bytes, table: tuple[str, str], hlc: Hlc) -> int:
-    """Return a lower bound on a group's events after `hlc`, reading at most one chunk's worth of the log."""
-    row = tx.execute(
-        "SELECT count(*) FROM (SELECT table_no FROM meshnode_log"
-        " WHERE site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND (physical, logical) > (?, ?) LIMIT ?)"
-        " WHERE table_no = (SELECT no FROM meshnode_tables WHERE schema = ? AND name = ?)",
-        (site, *map(to_sql, hlc), 1 << CHUNK_BITS, *table),
+    """Count a group's events after `hlc`, reading at most two chunks' worth of the log.
+
+    A longer backlog is counted by log position, which is exact if the author's events arrived in order.
+    """
+    site_no, table_no = tx.execute(
+        "SELECT (SELECT no FROM meshnode_sites WHERE site = ?),"
+        " (SELECT no FROM meshnode_tables WHERE schema = ? AND name = ?)",
+        (site, *table),
     ).fetchone()
-    return int(row[0])
+    read, count, last = tx.execute(
+        "SELECT count(*), total(table_no = ?), max(position) FROM (SELECT table_no, position FROM meshnode_log"
+        " WHERE site_no = ? AND (physical, logical) > (?, ?) ORDER BY physical, logical LIMIT ?)",
+        (table_no, site_no, *map(to_sql, hlc), 1 << CHUNK_BITS),
+    ).fetchone()
+    rest = parts_after(tx, last, site_no, of_author=True) if read == 1 << CHUNK_BITS else []
+    return int(count) + sum(part.events for part in rest if part.table_no == table_no)
 
 
 def _stale_chunks(tx: Tx) -> dict[int, int]:

@@ -7,7 +7,7 @@ skipped. An interrupted sweep leaves the log consistent.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -27,6 +27,7 @@ from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ra
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 
 SCAN_ROWS: Final = 4096  # log rows per transaction
@@ -148,14 +149,10 @@ class Sweep:
                 clocks[place.position] = event.site, event.hlc
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
-        if gone and self._expected is None:
-            self._expected = self._announce(self._context, tx, entry)
+        if gone:
+            self._record_gaps(tx, entry, [gaps[position] for position in gone])
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
-        for reason in {gaps[position].reason for position in gone}:
-            alike = [gaps[position] for position in gone if gaps[position].reason == reason]
-            times = max(gap.until_ms for gap in alike), max(gap.exact_from_ms for gap in alike)
-            history_gaps.record(tx, entry, Gap(reason, *times, expected=self._expected))
         removed = [clocks[position] for position in gone]
         replay_bounds.record_removed(tx, self._context.site, removed)
         clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])
@@ -163,6 +160,15 @@ class Sweep:
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+
+    def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
+        """Tell the members before the first removal, and record the gaps that the next one leaves."""
+        if self._expected is None:
+            self._expected = self._announce(self._context, tx, entry)
+        for reason in {gap.reason for gap in gaps}:
+            alike = [gap for gap in gaps if gap.reason == reason]
+            times = max(gap.until_ms for gap in alike), max(gap.exact_from_ms for gap in alike)
+            history_gaps.record(tx, entry, Gap(reason, *times, expected=self._expected))
 
     def _gap(self, event: Event, state: RowState, *, needed: bool) -> Gap:
         """Return the gap that removing an event leaves. A superseded one matters only before the row's last event."""

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from meshnode.api.views.common import RowView, parse_table
+from meshnode.api.views.common import RowView, Value, Values, parse_table
+from meshnode.api.views.history import RowPage
 from meshnode.api.views.table_files import ExportChunk, TableExport
 from meshnode.errors import UsageError
+from meshnode.features.history.queries import find_pages, search_of
 from meshnode.features.table_files.formats import EXPORT_FORMATS, format_of
 from meshnode.features.table_files.writers import DELIMITERS, check_format, render
 from meshnode.home.database_file import DatabaseFile
@@ -25,6 +27,7 @@ from meshnode.store.tables import queries
 
 CHUNK_CHARACTERS: Final = 256 * KIB
 _ALL_ROWS: Final = 2**62
+_Pages: TypeAlias = Generator[RowPage]
 
 
 class ExportService:
@@ -41,7 +44,7 @@ class ExportService:
         output = await asyncio.to_thread(lambda: OutputFile(Path(file).absolute(), force=force))
         try:
             view = TableExport(table=table, file=str(output.path), format=format)
-            async with aclosing(self._chunks(table, format, bom=True)) as chunks:
+            async with aclosing(self._chunks(table, format, None, bom=True)) as chunks:
                 async for chunk in chunks:
                     await asyncio.to_thread(output.write, chunk.text.encode())
                     if chunk.done:
@@ -50,13 +53,33 @@ class ExportService:
         finally:
             await asyncio.to_thread(output.close)
 
-    def export_text(self, table: str, *, format: str = "csv", bom: bool = True) -> AsyncIterator[ExportChunk]:
-        return self._chunks(table, format, bom=bom)
+    def export_text(
+        self,
+        table: str,
+        *,
+        format: str = "csv",
+        bom: bool = True,
+        where: str = "",
+        params: Sequence[Value] = (),
+        order_by: Sequence[str] = (),
+        at_ms: int | None = None,
+    ) -> AsyncIterator[ExportChunk]:
+        async def stream() -> AsyncIterator[ExportChunk]:
+            selected = None
+            if where or params or order_by or at_ms is not None:
+                selected = find_pages(self._runtime, search_of(table, where, params, order_by), at_ms)
+            async with aclosing(self._chunks(table, format, selected, bom=bom)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
 
-    async def _chunks(self, table: str, format: str, *, bom: bool) -> AsyncGenerator[ExportChunk]:
+        return stream()
+
+    async def _chunks(
+        self, table: str, format: str, selected: _Pages | None, *, bom: bool
+    ) -> AsyncGenerator[ExportChunk]:
         check_format(format)
         await self._runtime.files.flush()  # include recent SQL writes to an adopted database
-        chunks = _read_chunks(self._runtime.storage.file, table, format, bom=bom)
+        chunks = _read_chunks(self._runtime.storage.file, table, format, selected, bom=bom)
         thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-export")
         try:
             while chunk := await asyncio.wrap_future(thread.submit(next, chunks, None)):
@@ -67,20 +90,22 @@ class ExportService:
             await asyncio.shield(asyncio.wrap_future(closed))
 
 
-def _read_chunks(file: DatabaseFile, name: str, format: str, *, bom: bool) -> Generator[ExportChunk, None, None]:
+def _read_chunks(
+    file: DatabaseFile, name: str, format: str, selected: _Pages | None, *, bom: bool
+) -> Generator[ExportChunk]:
     with closing(file.reader()) as reader, reader.snapshot() as tx:
         table = queries.Table(tx, *parse_table(name))
         view, count = row_queries.table_view(tx, table.entry, _ALL_ROWS), 0
 
         def rows() -> Iterator[RowView]:
             nonlocal count
-            for row in table.rows():
+            for row, key in _all_rows(table) if selected is None else _selected_rows(table, selected):
                 count += 1
-                shown = row_queries.row_view(row)
                 # A cell cannot be left out of a delimited file, and null would overwrite the column's default.
-                if shown.unmaterialized and format in DELIMITERS:
-                    shown = replace(shown, columns=table.sql_values(row.key))
-                yield shown
+                if row.unmaterialized and key is not None and format in DELIMITERS:
+                    yield replace(row, columns=table.sql_values(key) | row.columns)
+                else:
+                    yield row
 
         parts, size = [], 0
         for part in render(view, rows(), format, bom=bom):
@@ -90,3 +115,19 @@ def _read_chunks(file: DatabaseFile, name: str, format: str, *, bom: bool) -> Ge
                 yield ExportChunk(text="".join(parts), rows=count, total=view.rows)
                 parts, size = [], 0
         yield ExportChunk(text="".join(parts), done=True, rows=count, total=count)
+
+
+def _all_rows(table: queries.Table) -> Iterator[tuple[RowView, Values | None]]:
+    """Yield each row with its stored key."""
+    return ((row_queries.row_view(row), row.key) for row in table.rows())
+
+
+def _selected_rows(table: queries.Table, pages: _Pages) -> Iterator[tuple[RowView, Values | None]]:
+    """Yield each row, with its stored key if its unwritten columns are still unwritten."""
+    with closing(pages):
+        for page in pages:
+            if page.warnings:  # a file cannot show which rows are uncertain
+                raise UsageError(f"cannot export these rows: {'; '.join(page.warnings)}")
+            for row in page.rows:
+                stored = table.get(row.key) if row.unmaterialized else None
+                yield row, stored.key if stored and set(row.unmaterialized) <= set(stored.unmaterialized) else None

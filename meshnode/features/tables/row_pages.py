@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from typing import Any, Final
@@ -50,13 +50,13 @@ class RowPages:
         """Whether a page may take a scan of the table."""
         return bool(self._condition.sql or self._order or self._skip)
 
-    def read(self, tx: Tx) -> list[RowView]:
-        """Return the next page. A sorted result is one page, because each page would have to sort again."""
+    def read(self, tx: Tx, without: Container[bytes] = ()) -> list[RowView]:
+        """Return the next page, `without` some encoded keys. A sorted result is one page, so it is sorted once."""
         table = queries.Table(tx, *self._name)
         _check(table.destination, self._condition, [name for name, _ in self._order])
         size = self._left if self._order else _PAGE if self._left is None else min(self._left, _PAGE)
         with blaming(self._condition), closing(self._keys(tx, table.destination)) as keys:
-            found = _visible(table, keys, self._condition.row_type)
+            found = (row for row in _visible(table, keys, self._condition.row_type) if row.key_bytes not in without)
             page = list(islice(found, self._skip, None if size is None else self._skip + size))
         self._skip = 0
         self._left = None if self._left is None else self._left - len(page)
@@ -94,11 +94,11 @@ def row_count(tx: Tx, name: tuple[str, str], condition: Condition) -> int:
 
 
 def parse_order(order_by: str | Sequence[str], row_type: RowType[Any]) -> list[tuple[str, bool]]:
-    """Return each column with whether it is descending."""
+    """Return each column with whether it is descending. A leading sign is the direction, so `+-x` sorts by `-x`."""
     terms = [order_by] if isinstance(order_by, str) else order_by
     if not isinstance(terms, Sequence) or not all(isinstance(term, str) for term in terms):
         raise UsageError(f'`order_by` must be a column name or a list of them, as in ["-due", "id"], not {order_by!r}')
-    order = [(term.removeprefix("-"), term.startswith("-")) for term in terms]
+    order = [(term[1:] if term.startswith(("+", "-")) else term, term.startswith("-")) for term in terms]
     for name, _ in order:
         row_type.field(name)
     return order

@@ -6,6 +6,7 @@ is. A lookup takes one seek per range. Hashes can collide, so callers compare th
 
 from __future__ import annotations
 
+import logging
 import zlib
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -13,7 +14,10 @@ from typing import Final
 from meshnode.errors import EnvelopeError
 from meshnode.model.event import key_bytes_untrusted
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.log_events import LogEvent, log_event
 
+LOG = logging.getLogger("meshnode.storage")
+BUILD_STEP: Final = 100_000  # log positions between progress reports
 RANGE_BITS: Final = 14  # 16,384 positions; part of the stored format
 
 _CANDIDATES: Final = """
@@ -49,8 +53,13 @@ def remove(tx: Tx, positions: Iterable[int]) -> None:
 
 
 def build(tx: Tx) -> None:
-    """Index the whole log."""
-    add(tx, _entries(tx.execute("SELECT position, table_no, event FROM meshnode_log")))
+    """Index the whole log, and report the progress if it is long."""
+    (last,) = tx.execute("SELECT coalesce(max(position), 0) FROM meshnode_log").fetchone()
+    for after in range(0, last, BUILD_STEP):
+        if last > BUILD_STEP:
+            log_event(LOG, logging.WARNING, LogEvent.UPGRADING, work="indexing the log", percent=100 * after // last)
+        sql = "SELECT position, table_no, event FROM meshnode_log WHERE position > ? AND position <= ?"
+        add(tx, _entries(tx.execute(sql, (after, after + BUILD_STEP))))
 
 
 def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes]]:

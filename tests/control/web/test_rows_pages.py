@@ -70,21 +70,21 @@ def test_rows_are_paged_by_keyboard_and_found_by_key(browser: Browser, served: S
         page.keyboard.press("t")
         page.get_by_role("link", name="notes", exact=True).press("Enter")
         expect(page.locator("#rows tbody tr")).to_have_count(ROWS)
-        expect(first).to_contain_text("n000")
+        expect(first).to_contain_text(SCRIPT)  # the longest key, but `<` sorts before `n`
         expect(page.locator("#pager-previous")).to_have_count(0)
         page.locator("#pager-next").press("Enter")
-        expect(first).to_contain_text(f"n{ROWS:03}")
+        expect(first).to_contain_text(f"n{ROWS - 1:03}")
         page.locator("#pager-next").press("Enter")
-        expect(first).to_contain_text(f"n{2 * ROWS:03}")
+        expect(first).to_contain_text(f"n{2 * ROWS - 1:03}")
         expect(page.locator("#pager-next")).to_have_count(0)
         page.locator("#pager-previous").press("Enter")
-        expect(first).to_contain_text(f"n{ROWS:03}")
+        expect(first).to_contain_text(f"n{ROWS - 1:03}")
         page.get_by_role("textbox", name="id").fill("n077")
         page.get_by_role("textbox", name="id").press("Enter")
         expect(first).to_contain_text("n077")
-        page.get_by_role("textbox", name="id").fill("n1")  # a missing key finds the next row in byte order
+        page.get_by_role("textbox", name="id").fill("n1")  # a missing key finds the next row in key order
         page.get_by_role("textbox", name="id").press("Enter")
-        expect(first).to_contain_text("n000")
+        expect(first).to_contain_text("n100")
 
 
 def test_writes_appear_without_a_reload(browser: Browser, served: Served) -> None:
@@ -142,6 +142,8 @@ def test_rows_are_sorted_filtered_and_exported(browser: Browser, served: Served)
         form.get_by_label("Value").fill("3")
         form.get_by_label("Value").press("Enter")
         expect(keys).to_have_text(["3", "2", "1", "0"])
+        selected = page.request.get(served.origin + page.locator("#export a").first.get_attribute("href"))
+        assert [line.partition(",")[0] for line in selected.text().splitlines()[1:]] == ["3", "2", "1", "0"]
         form.get_by_label("As of").fill("teatime")
         form.get_by_label("As of").press("Enter")
         expect(page.locator("main").get_by_role("alert")).to_contain_text("invalid time")

@@ -13,7 +13,7 @@ from support.records import site_key, vouch
 from meshnode import limits
 from meshnode.codec import cbor, cose
 from meshnode.engine.delivery import inbox
-from meshnode.engine.members import schema_ingest
+from meshnode.engine.members import schema_signing
 from meshnode.engine.members.membership import RecordsOutcome, add_records, all_records
 from meshnode.engine.schema.publishing import publish
 from meshnode.model.hlc import Hlc
@@ -183,7 +183,7 @@ def test_a_signer_at_its_quota_can_still_replace_a_definition(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
     node, author = mesh(tmp_path, 2)
-    monkeypatch.setattr(schema_ingest, limit, value)
+    monkeypatch.setattr(schema_signing, limit, value)
     bodies = [table("a"), table("b"), table("c"), replace(table("a", "x"), issued=Hlc(1, 0))]
     outcome = receive(node, *(seal_schema_record(author.key, MESH_ID, body).data for body in bodies))
     assert outcome == RecordsOutcome(added=3, dropped=1)

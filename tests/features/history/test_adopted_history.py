@@ -66,6 +66,9 @@ async def test_a_revert_says_when_the_file_must_hide_a_row(app, clock):
     report = await node.revert("lists", {"id": 1}, to_ms=then)
     assert "hides 1 more row" in report.warnings[0]
     assert (await node.run_query("SELECT count(*) AS n FROM lists")).rows == [{"n": 2}]
+    (shown,) = [page async for page in node.find_rows("lists", hidden=False)]
+    assert [row.flat() for row in shown.rows] == (await node.run_query("SELECT * FROM lists ORDER BY id")).rows
+    assert "left out 1 row" in shown.warnings[0]
 
 
 async def test_a_revert_across_a_migration_keeps_renamed_and_added_columns_valid(app, clock):

@@ -15,6 +15,7 @@ from meshnode.api.times import parse_time
 from meshnode.control.client import ControlClient
 from meshnode.control.server import serve_node
 from meshnode.home.directory import Home
+from meshnode.store.sqlite import row_hashes
 
 
 @pytest.fixture
@@ -56,7 +57,8 @@ def test_a_table_is_listed_in_key_order_unless_another_is_given(home):
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock, compacted):
+def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock, compacted, monkeypatch, caplog):
+    monkeypatch.setattr(row_hashes, "BUILD_STEP", 2)
     then = str(clock.mark())
     done(home, "put", "t", "id=apple", "v=c")
     if compacted:
@@ -70,6 +72,7 @@ def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock,
             "UPDATE meshnode_meta SET value = 8 WHERE name = 'format'"
         )
     assert len(parsed(home, "history", "t", "id=apple")) == (1 if compacted else 2)
+    assert "upgrading" in caplog.text
     assert "only a SELECT" in call(home, "query", f"ATTACH '{home}/other.db' AS other").err
     result = call(home, "revert", "t", "--to", then, "--yes")
     assert (result.code, "the log was compacted" in result.err) == (int(compacted), compacted)
@@ -134,3 +137,11 @@ def test_times_may_be_relative_or_absolute():
     for text in ("", "10 minutes", "2 months ago", "-1 days ago", "9999 weeks ago", "9" * 5000):
         with pytest.raises(UsageError):
             parse_time(text, now)
+
+
+def test_rows_are_sorted_by_a_column_whose_name_looks_like_an_order(home):
+    done(home, "table", "add", "odd", "--key", "id:TEXT", "--column=-x:INTEGER")
+    for key, number in (("a", 2), ("b", 1)):
+        done(home, "put", "odd", "--", f"id={key}", f"-x:={number}")
+    assert first_column(done(home, "rows", "odd", "--order=-x")) == ["b", "a"]
+    assert first_column(done(home, "rows", "odd", "--order=-x desc")) == ["a", "b"]

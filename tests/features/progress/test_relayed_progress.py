@@ -12,6 +12,7 @@ from meshnode.cli.commands.members.members import print_acknowledgements
 from meshnode.cli.lag_report import peer_lines
 from meshnode.features.progress import log_checksums, report_jobs, report_store
 from meshnode.features.replication import network
+from meshnode.model.hlc import ZERO
 from meshnode.model.progress_report import Arrival, ReportJob, sign_report, table_tag
 from meshnode.node.read_only import open_read_only
 from meshnode.store.delivery import outbound_stream, resend_queue
@@ -268,3 +269,10 @@ async def test_leave_names_the_member_that_will_relay_it(devices):
     async with together(a, b):
         left = await b.leave()
     assert (left.told, left.untold) == (("a",), ("c",))
+
+
+async def test_a_backlog_longer_than_the_scan_limit_is_counted_in_full(devices, monkeypatch):
+    (a,) = await devices.create("a")
+    await write(a, *range(7))
+    monkeypatch.setattr(log_checksums, "CHUNK_BITS", 2)
+    assert await a.storage.read(lambda tx: log_checksums.count_after(tx, site(a), ("main", TABLE), ZERO)) == 7

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 from meshnode.api.interface import ROWS_PER_PAGE, Operations
 from meshnode.api.json_values import to_json_builtins
 from meshnode.api.times import TIME_FORMS, parse_time
-from meshnode.api.views.common import RowView
+from meshnode.api.views.common import RowView, TableView
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table
 from meshnode.cli.commands.tables.query import add_timeout
@@ -32,6 +33,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--order", metavar="COLUMNS", help="sort by these comma-separated columns; `COLUMN desc` sorts descending"
     )
     parser.add_argument("--at", metavar="TIME", help=f"show the table as it was at this time: {TIME_FORMS}")
+    parser.add_argument("--hidden", action="store_true", help="include the rows that an adopted file hides")
     add_timeout(parser, "stop filtering and sorting")
 
 
@@ -46,7 +48,7 @@ def run(options: argparse.Namespace) -> int:
 async def _rows(options: argparse.Namespace) -> None:
     async with connect.open_for_reading(options) as operations:
         table = await find_table(operations, options.table)
-        pages = _selected_pages(operations, table.table, options)
+        pages = _selected_pages(operations, table, options)
         if options.output in ("json", "jsonl"):
             printer = JsonRows(options.output)
             async for page in pages:
@@ -58,38 +60,43 @@ async def _rows(options: argparse.Namespace) -> None:
 
 
 async def _selected_pages(
-    operations: Operations | ReadOnlyNode, table: str, options: argparse.Namespace
+    operations: Operations | ReadOnlyNode, table: TableView, options: argparse.Namespace
 ) -> AsyncIterator[list[RowView]]:
     is_plain = options.where is None and options.order is None and options.at is None
-    if not (is_plain and options.output in ("json", "jsonl")):
-        found = operations.find_rows(
-            table,
-            where=options.where or "",
-            order_by=[] if options.order is None else [_order_term(each) for each in options.order.split(",")],
-            at_ms=None if options.at is None else parse_time(options.at),
-            limit=options.limit,
-            timeout_s=options.timeout,
-        )
-        page = None
-        try:
-            async for page in found:
+    find = partial(
+        operations.find_rows,
+        table.table,
+        where=options.where or "",
+        order_by=[] if options.order is None else _order_terms(options.order, table),
+        at_ms=None if options.at is None else parse_time(options.at),
+        hidden=options.hidden,
+        timeout_s=options.timeout,
+    )
+    page = None
+    try:
+        keeps_stored_order = is_plain and options.output in ("json", "jsonl")
+        if not keeps_stored_order or any([each.warnings async for each in find(limit=0)]):  # rows are hidden
+            async for page in find(limit=options.limit):
                 yield page.rows
-        except NotFoundError:  # a running node of an older release has only `rows`
-            if page or not is_plain:
-                raise
-        else:
             print_warnings(page.warnings if page else [])
             return
-    async for rows in _pages(operations, table, options.limit):
+    except NotFoundError:  # a running node of an older release has only `rows`
+        if page or not is_plain:
+            raise
+    async for rows in _pages(operations, table.table, options.limit):
         yield rows
 
 
-def _order_term(text: str) -> str:
-    """Convert `due desc` to `-due`."""
-    name, _, direction = text.strip().rpartition(" ")
-    if name and direction.lower() in ("asc", "desc"):
-        return ("-" if direction.lower() == "desc" else "") + name.strip()
-    return text.strip()
+def _order_terms(text: str, table: TableView) -> list[str]:
+    """Convert `due desc, id` to `-due` and `+id`. A column's exact name wins over any other reading."""
+    names, terms = {column.name for column in (*table.key, *table.columns)}, []
+    for term in [text] if text in names else map(str.strip, text.split(",")):
+        name, _, direction = term.rpartition(" ")
+        if term not in names and name and direction.lower() in ("asc", "desc"):
+            terms.append(("-" if direction.lower() == "desc" else "+") + name.strip())
+        else:
+            terms.append(f"+{term}" if term in names else term)
+    return terms
 
 
 async def _pages(operations: Operations | ReadOnlyNode, table: str, limit: int | None) -> AsyncIterator[list[RowView]]:

@@ -1,9 +1,10 @@
-"""The download of a whole table, streamed so that its size does not matter."""
+"""The download of a table's rows, streamed so that its size does not matter."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from dataclasses import asdict
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -12,6 +13,8 @@ from starlette.types import Receive, Scope, Send
 
 from meshnode.api.views.table_files import ExportChunk
 from meshnode.control.web.page_context import Web
+from meshnode.control.web.pages.rows import table_named
+from meshnode.control.web.row_selection import selection_of
 from meshnode.features.table_files.formats import MEDIA_TYPES
 
 
@@ -35,8 +38,9 @@ class Download(StreamingResponse):
 
 
 async def download_table(web: Web, request: Request) -> Response:
-    """Serve a table in the requested format."""
+    """Serve a table, or the rows that the URL selects, in the requested format."""
     table, kind = request.query_params.get("table", ""), request.query_params.get("format", "csv")
-    chunks = web.operations.export_text(table, format=kind)
+    selection = selection_of(await table_named(web, request.query_params), request.query_params, web.now_ms())
+    chunks = web.operations.export_text(table, format=kind, **asdict(selection) if selection else {})
     first = await anext(chunks)  # an unknown table or format gives an error page, not a broken file
     return Download(first, chunks, f"{table}.{kind}", MEDIA_TYPES[kind])

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from meshnode.api.views.common import RowView, TableView
+from meshnode.api.views.common import RowView, TableView, Values
 from meshnode.control.web.display.pagination import number_of
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import (
@@ -24,6 +24,7 @@ from meshnode.control.web.page_context import Context, Fragment, Page, Query, We
 from meshnode.control.web.row_selection import PARAMETERS, TESTS, Selection, selection_of
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.table_files.formats import EXPORT_FORMATS
+from meshnode.store.tables.definition import quote
 
 ROWS: Final = 50  # per page
 COLUMNS: Final = 10  # non-key columns shown; the row's page shows all
@@ -133,19 +134,32 @@ async def _selected(web: Web, table: TableView, selection: Selection, query: Que
 
 async def _by_key(web: Web, table: TableView, query: Query) -> Listing:
     """Paginate by key, so that a page stays in place as rows change."""
-    read, name = web.operations.rows, table.table
-    found: Sequence[RowView]
+    names = [column.name for column in table.key]
+
+    async def read(comparison: str, key: Values | None, limit: int) -> list[RowView]:
+        if key is not None and key.keys() != set(names):
+            raise UsageError(f"a key of table {shown(table.table)} has the columns {shown(', '.join(names))}")
+        where = f"({', '.join(map(quote, names))}) {comparison} ({', '.join('?' * len(names))})"
+        is_backward = comparison == "<"
+        pages = web.operations.find_rows(
+            table.table,
+            where=where if key else "",
+            params=[key[name] for name in names] if key else [],
+            order_by=[f"-{name}" for name in names if is_backward],
+            limit=limit,
+        )
+        rows = [row async for page in pages for row in page.rows]
+        return rows[::-1] if is_backward else rows
+
     if "k0" in query:
-        key = parse_typed_key(table, query)
-        here = await web.operations.get(name, key)
-        found = [*([here] if here is not None else []), *await read(name, limit=ROWS - 1, after=key)]
+        found = await read(">=", parse_typed_key(table, query), ROWS)
     elif "before" in query:
-        found = await read(name, limit=ROWS, before=key_of(query["before"]))
+        found = await read("<", key_of(query["before"]), ROWS)
     else:
-        found = await read(name, limit=ROWS, after=key_of(query["after"]) if "after" in query else None)
+        found = await read(">", key_of(query["after"]) if "after" in query else None, ROWS)
     inside = not query.keys().isdisjoint(("k0", "before", "after"))
-    back = inside and found and await read(name, limit=1, before=found[0].key)
-    on = found and await read(name, limit=1, after=found[-1].key)
+    back = inside and found and await read("<", found[0].key, 1)
+    on = found and await read(">", found[-1].key, 1)
     return Listing(
         found,
         first=_link(query) if inside else "",
