@@ -45,7 +45,7 @@ if TYPE_CHECKING:
         TableView,
         WaitResult,
     )
-    from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
+    from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView, VersionView
     from meshnode.api.views.discovery import (
         AnnouncementView,
         DialView,
@@ -272,6 +272,7 @@ __all__ = [
     "UsageError",
     "VerifyProgress",
     "VerifyReport",
+    "VersionView",
     "WaitResult",
     "Where",
     "WritableTable",
@@ -306,7 +307,7 @@ _MODULES = {
     "home.app_home": "app_home",
     "home.config": "Config",
     "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
-    "api.views.conflicts": "ConflictReceipt ConflictView SideView",
+    "api.views.conflicts": "ConflictReceipt ConflictView SideView VersionView",
     "home.database_file": "open_database",
     "api.views.discovery": (
         "AnnouncementView DialView DiscoverView FoundMemberView InterfaceView PassedOverView PeerAddressView"

@@ -46,7 +46,7 @@ from meshnode.api.views.common import (
     Values,
     WaitResult,
 )
-from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, VersionView
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import DoctorView
 from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
@@ -376,29 +376,48 @@ class Operations:
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
         """Erase a row from this device's files, and discard later events for it. Other devices keep the row.
 
-        With `undo`, accept the row again and request it from peers.
+        In a table with an origin key, a `key` without `meshnode_origin` means the versions of all origins, including
+        later ones. With `undo`, accept the row again and request it from peers.
         """
 
     # --- Conflicts
 
     @operation("conflict_queries", raises=(NotFoundError,), reads=True)
     async def conflicts(
-        self, table: str | None = None, *, everything: bool = False, limit: int = CONFLICTS_PER_PAGE
+        self,
+        table: str | None = None,
+        *,
+        everything: bool = False,
+        limit: int = CONFLICTS_PER_PAGE,
+        content_id: str | None = None,
     ) -> list[ConflictView]:
-        """Return unresolved conflicts, newest first and at most 1,000. `everything` includes closed ones."""
+        """Return unresolved conflicts, newest first and at most 1,000. `everything` includes closed ones.
+
+        `content_id` selects the conflicts about one row, by the value of its key.
+        """
+
+    @operation("conflict_queries", raises=(NotFoundError,))
+    async def versions(self, table: str, key: Values) -> list[VersionView]:
+        """Return each origin's version of a row, this device's first. `key` need not include `meshnode_origin`.
+
+        Raises UsageError unless the table has an origin key (profile §5.11).
+        """
 
     @operation("conflict_queries", reads=True)
     def conflict_changes(self, *, since: int | None = None) -> AsyncIterator[ConflictView]:
         """Yield conflicts that are recorded or updated after the change `since`, or from now on.
 
-        Updates in quick succession are reported once, with the latest state. Ends when the node closes.
+        Updates in quick succession are reported once, with the latest state. A conflict between origins is reported
+        only once it is resolved. Ends when the node closes.
         """
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError))
     async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
         """Resolve a conflict in favor of the device `prefer`, writing its value again if it is not the current one.
 
-        Raises UsageError if that device has no value in the conflict, or if the conflict is closed.
+        `conflict_id` may also be a content ID. Between origins, this prefers that device's version to all current ones,
+        on this device only, and changes no row. Raises UsageError if that device has no value in the conflict, or if
+        the conflict is closed.
         """
 
     @operation("conflicts", raises=(NotFoundError,))

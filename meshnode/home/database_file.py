@@ -124,25 +124,27 @@ def read_adopted_files(store: DatabaseFile, *, immutable: bool = False) -> list[
         return adopted_files.read_all(tx) if listed else []
 
 
-def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_only: bool = False) -> Any:
+def open_database(
+    home: Home | str | os.PathLike[str] | None = None, *, read_only: bool = False, adopted: bool = True
+) -> Any:
     """Open a DB-API connection to a node's database, to read replicated tables or use the application's own.
 
     The connection and its exceptions come from `sqlite3`, or from `sqlcipher3` if the database is encrypted. `home` is
     the same as for `Node`. After an adoption, this opens the first adopted file, and writes to its synced tables
-    replicate. Otherwise, write to replicated tables through the node.
+    replicate; `adopted=False` opens the node's own database instead. Write to its replicated tables through the node.
 
     Raises NotFoundError if the home has no node, IdentityError if its key cannot be read, and StoreError if the
     database cannot be opened.
     """
     place = home if isinstance(home, Home) else Home(home if home is not None else default_home())
     place.refuse_empty()
-    adopted = next(map(DatabaseFile, adopted_paths(place, primary=True)), None)
-    file = adopted or database_of(place)
+    primary = next(map(DatabaseFile, adopted_paths(place, primary=True)), None) if adopted else None
+    file = primary or database_of(place)
     target = sqlite_uri(file.path, "ro" if read_only else "rw")
     try:
         opened = connect(file.sqlite, target, file.key, uri=True)
         opened.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
-        if adopted is None:
+        if primary is None:
             connection.defer_checkpoints(opened)
     except file.sqlite.DatabaseError as error:
         raise unreadable_error(file.path, error, file.key) from error

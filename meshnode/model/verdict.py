@@ -33,11 +33,12 @@ ROLE: Final = "role"
 SCOPE: Final = "scope"
 RESERVED_NAME: Final = "reserved-name"
 EMPTY_KEY: Final = "empty-key"
+WRONG_ORIGIN: Final = "wrong-origin"
 FORGOTTEN: Final = "forgotten"
 UNRESOLVED_KEY: Final = "unresolved-key"
 
 # Events dropped for these reasons still advance their group's watermark.
-ADVANCING_DROPS: Final = frozenset({SCOPE, RESERVED_NAME, EMPTY_KEY, FORGOTTEN, UNRESOLVED_KEY})
+ADVANCING_DROPS: Final = frozenset({SCOPE, RESERVED_NAME, EMPTY_KEY, WRONG_ORIGIN, FORGOTTEN, UNRESOLVED_KEY})
 
 
 def key_mismatch_message(table: str) -> str:

@@ -211,6 +211,7 @@ class BlockingNode(BlockingTables[Node]):
     sync_state = blocking(Node.sync_state)
     tables = blocking(Node.tables)
     verify = blocking(Node.verify)
+    versions = blocking(Node.versions)
     vouch = blocking(Node.vouch)
     wait = blocking(Node.wait)
     wait_synced = blocking(Node.wait_synced)

@@ -164,6 +164,10 @@ async def _conflicts(b: Node, ask: Asker) -> None:
     first, second = await ask("conflicts", table=TABLE)
     await ask("resolve-conflict", id=first["id"], prefer="a")
     await ask("acknowledge-conflict", id=second["id"])
+    origin = (await ask("status"))["site"]
+    await ask("add-table", table="owned", key={"id": "TEXT", "meshnode_origin": "TEXT"}, columns={"title": "TEXT"})
+    await ask("put", table="owned", key={"id": "n1", "meshnode_origin": origin}, columns={"title": "mine"})
+    assert [each["origin"] for each in await ask("versions", table="owned", key={"id": "n1"})] == [origin]
     await ask("request-sync", peer="b", table=TABLE)
     assert (await ask("verify", peer="b", lines=100))[-1]["report"]["fault"] is False
 
@@ -258,7 +262,7 @@ async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:
     nowhere: dict[str, Any] = {"table": "nowhere"}
     row = nowhere | {"key": {"id": "n1"}}
     absent = {
-        "get": row, "explain": row, "remove": row, "forget": row, "put": row | {"columns": {}},
+        "get": row, "explain": row, "versions": row, "remove": row, "forget": row, "put": row | {"columns": {}},
         "import-rows": nowhere | {"rows": [{"key": {"id": "n1"}, "columns": {}}]},
         "rows": nowhere, "digest": nowhere, "evict": nowhere | {"before_ms": 1}, "rehydrate": nowhere,
         "compact": nowhere, "classify": nowhere | {"table_class": "raw"}, "conflicts": nowhere,

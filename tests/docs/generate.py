@@ -9,6 +9,7 @@ from enum import Enum
 from pathlib import Path
 
 import meshnode
+import meshnode.memory
 import meshnode.testing
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
@@ -79,6 +80,13 @@ def python_api():
         yield f"## {title}"
         for name in names:
             value = getattr(meshnode, name)
+            yield f"### {name}"
+            yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
+    yield "## Memory"
+    yield "Import these names from `meshnode.memory`. See [Memories and ground truths](../memory.md)."
+    for name in meshnode.memory.__all__:
+        value = getattr(meshnode.memory, name)
+        if inspect.isclass(value) or inspect.isfunction(value):
             yield f"### {name}"
             yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
     yield "## Testing"

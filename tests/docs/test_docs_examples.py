@@ -27,16 +27,15 @@ after a third day, at the sensor: 288 at the display: 192
 192 rows and 192 events dropped, at the sensor: 96
 """,
     "memory_tiers.py": """\
-desk: confirmed, +0.6, 0 unresolved
-desk alone: confirmed, +0.6, 1 unresolved
-robot alone: refuted, -0.3, 0 unresolved
-desk, after the memory arrives: refuted, -0.3, 0 unresolved
-robot: refuted, -0.3, 0 unresolved
-equal: True
-tier: short or long? Currently long.
-desk: resolved to short, conflicts left: 0
-robot: resolved to short, conflicts left: 0
-equal: True
+evidence at the desk: (unresolved); The door stands open
+source at the robot: peer:DESK:operator
+after the robot is back: The camera saw the door open at night; The door stands open
+hot: ['The camera saw the door open at night']
+warm: ['The door stands open']
+cold: ['The door stands open']
+conflict: desk=warm robot=cold
+chosen: cold, versions kept: 2
+conflicts left at the desk: 0
 """,
 }
 TESTED_ELSEWHERE = {

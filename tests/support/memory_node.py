@@ -368,7 +368,12 @@ class MemoryNode:
         return []
 
     async def conflicts(
-        self, table: str | None = None, *, everything: bool = False, limit: int = CONFLICTS_PER_PAGE
+        self,
+        table: str | None = None,
+        *,
+        everything: bool = False,
+        limit: int = CONFLICTS_PER_PAGE,
+        content_id: str | None = None,
     ) -> list[ConflictView]:
         if table not in (None, CONFLICT.table):
             raise NotFoundError(f"no table is called {table!r} here")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from meshnode.api.views.common import Value, Values, View
 
 
@@ -18,7 +20,11 @@ class SideView(View, frozen=True, kw_only=True):
 
 
 class ConflictView(View, frozen=True, kw_only=True):
-    """Two writes to one cell by different sites, neither of which is known to have seen the other."""
+    """Two writes to one cell by different sites, neither of which is known to have seen the other.
+
+    If `kind` is `origin`, the sides are two origins' versions of a row, and neither need be this device's. `shown` is
+    then the preferred side, or `neither` until one is chosen.
+    """
 
     id: str  # the same on both authors' devices
     table: str
@@ -33,8 +39,10 @@ class ConflictView(View, frozen=True, kw_only=True):
     reason: str = ""  # why it was closed
     recorded_ms: int
     change: int  # position from which a subscriber resumes
-    kind: str = "write"  # in an adopted file also: value, unique, id, duplicate, orphan, incomplete or invalid
+    kind: str = "write"  # or origin; in an adopted file: value, unique, id, duplicate, orphan, incomplete or invalid
     detail: str = ""  # why an adopted file or a typed table does not show the row
+    content_id: str = ""  # the values of the key, without any origin, as text
+    preferred: str | None = None  # in a resolved conflict between origins: the chosen site
 
     @property
     def value(self) -> Value:
@@ -53,3 +61,14 @@ class ConflictReceipt(View, frozen=True, kw_only=True):
     event: str | None = None  # the event that restored the value; null if it was already current
     shown: str
     kind: str = "write"
+    content_id: str | msgspec.UnsetType = msgspec.UNSET  # only for a conflict between origins
+
+
+class VersionView(View, frozen=True, kw_only=True):
+    """One origin's version of a row in a table with an origin key."""
+
+    origin: str  # the site that signed it
+    columns: Values
+    hlc: tuple[int, int]
+    event: str  # id of the latest event
+    preferred: bool  # all origins have these values, or the operator chose them

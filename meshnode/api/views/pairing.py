@@ -105,6 +105,6 @@ def leaving_text(names: Sequence[str]) -> str:
     listed = ", ".join(map(quoted, names[:_NAMES_LISTED])) + (" and more" if len(names) > _NAMES_LISTED else "")
     return (
         f"joining another mesh leaves the other members ({listed}) behind. They keep their rows and their mesh, but "
-        "no longer sync with this device, which takes along only the writes that it has received. Each can follow "
-        "with `meshnode join INVITE --merge`."
+        "no longer sync with this device, which takes along only the writes that it has received, except their rows "
+        "in tables with an origin key. Each can follow with `meshnode join INVITE --merge`."
     )

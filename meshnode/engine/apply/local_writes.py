@@ -18,8 +18,9 @@ from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
 from meshnode.model.formatting import key_text, quoted
 from meshnode.model.hlc import Hlc
+from meshnode.model.origin_keys import ORIGIN, may_sign
 from meshnode.model.scope import Scope
-from meshnode.model.site import SiteKey
+from meshnode.model.site import SiteKey, site_text
 from meshnode.model.tokens import is_internal
 from meshnode.model.verdict import Verdict
 from meshnode.store.sqlite.database import Tx
@@ -58,6 +59,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
+        _check_origin(change, key.site)
     now_ms = context.env.wall_ms()
     if changeset:
         events = list(_author_changeset(context, key, ((now_ms, change) for change in changes)))
@@ -187,6 +189,14 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
             raise UsageError(
                 f"column {quoted(name)} of table {destination.text!r} is {declared} and cannot store this value"
             )
+
+
+def _check_origin(change: LocalChange, site: bytes) -> None:
+    if not may_sign(site, change.key):
+        raise UsageError(
+            f"only its origin can change row {key_text(change.key)} of table {change.table!r}: to write this device's "
+            f"version, set {ORIGIN} to {site_text(site)}"
+        )
 
 
 def _check_deleted(

@@ -117,7 +117,7 @@ class Rebuild:
             self._folds.save(tx, key_bytes, fold)
 
     def _counts(self, event: Event) -> bool:
-        if event.hlc < self._entry.horizon or not event.key or not self._destination.resolves(event.key):
+        if event.hlc < self._entry.horizon or not self._destination.takes(event):
             return False
         return self._context.membership.judge(event.site, event.hlc) is None
 

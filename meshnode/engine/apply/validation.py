@@ -6,15 +6,18 @@ Checks run in a fixed order, starting at `retired-signer`, and the first match w
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
+from meshnode.codec import cbor
 from meshnode.engine.apply.batch_state import Signer, Target
 from meshnode.engine.apply.watermark_tracker import WatermarkTracker
 from meshnode.engine.core.context import Context
 from meshnode.limits import HELD_BYTES_PER_SITE
 from meshnode.model import verdict as reasons
-from meshnode.model.event import Event
+from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import beyond_skew
+from meshnode.model.origin_keys import ORIGIN, may_sign, without_origin
 from meshnode.model.policy import NEVER
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult, Verdict
@@ -31,6 +34,7 @@ REJECTED_QUOTA: Final = ValidationResult(Verdict.REJECTED, reasons.QUOTA)
 SCOPE: Final = ValidationResult(Verdict.DROPPED, reasons.SCOPE)
 RESERVED_NAME: Final = ValidationResult(Verdict.DROPPED, reasons.RESERVED_NAME)
 EMPTY_KEY: Final = ValidationResult(Verdict.DROPPED, reasons.EMPTY_KEY)
+WRONG_ORIGIN: Final = ValidationResult(Verdict.DROPPED, reasons.WRONG_ORIGIN)
 FORGOTTEN: Final = ValidationResult(Verdict.DROPPED, reasons.FORGOTTEN)
 UNRESOLVED_KEY: Final = ValidationResult(Verdict.DROPPED, reasons.UNRESOLVED_KEY)
 
@@ -98,7 +102,9 @@ class EventValidator:
         key = event.key
         if not key:
             return EMPTY_KEY
-        if entry.forgotten and entry.no is not None and held.is_forgotten(self._tx, entry.no, event.key_bytes):
+        if not may_sign(event.site, key):
+            return WRONG_ORIGIN
+        if entry.forgotten and entry.no is not None and self._is_forgotten(entry.no, event.key_bytes, key):
             return FORGOTTEN
         if self.is_known(event, signer):
             return DUPLICATE
@@ -144,6 +150,12 @@ class EventValidator:
         if signer.gap[0] <= event.hlc < signer.gap[1]:
             return False
         return any(data == event.data for _, data in event_log.find(self._tx, signer.no, event.hlc, event.event_id))
+
+    def _is_forgotten(self, table_no: int, key_bytes: bytes, key: Mapping[str, KeyValue]) -> bool:
+        """Return whether the row was forgotten, by itself or for every origin."""
+        return held.is_forgotten(self._tx, table_no, key_bytes) or (
+            ORIGIN in key and held.is_forgotten(self._tx, table_no, cbor.encode(without_origin(key)))
+        )
 
     def _may_hold(self, event: Event, signer: Signer, target: Target) -> bool:
         if signer.held_bytes < 0:

@@ -17,6 +17,7 @@ from meshnode.engine.core.writer_state import Cache
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
+from meshnode.model.origin_keys import is_forged
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import backfills, offers, resend_queue
 from meshnode.store.delivery.backfills import Backfill
@@ -200,8 +201,8 @@ def _is_needed(
     _, table_no, site_no, _ = outline[0]
     event = event_log.read_row(tx, place.position)
     assert event is not None
-    if context.membership.judge(event.site, event.hlc) is not None:
-        return False  # revoked and about to be purged, so it supersedes nothing
+    if context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
+        return False  # it does not apply, so it supersedes nothing
     key = (table_no, event.key_bytes)
     if key not in cursor.needed:
         cursor.needed[key] = CoveringSet(acceptance)

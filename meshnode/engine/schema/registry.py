@@ -104,7 +104,7 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         materializer = Materializer(context, tx)
         applied, unresolved = [], []
         for at, event in events:
-            if event.key and destination.resolves(event.key):
+            if destination.takes(event):
                 materializer.add(entry, destination, event)
                 applied.append(at)
             else:

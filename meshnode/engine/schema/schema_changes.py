@@ -211,7 +211,7 @@ def _step_log(
     resolved = []
     for each in found:
         event = event_log.parse(each.event)
-        if event.hlc < entry.horizon or not event.key or not destination.resolves(event.key):
+        if event.hlc < entry.horizon or not destination.takes(event):
             continue
         if names is None or (event.columns is not None and not names.isdisjoint(destination.accepted(event.columns))):
             materializer.add(entry, destination, event)

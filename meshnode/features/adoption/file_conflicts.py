@@ -1,7 +1,7 @@
 """Conflicts that arise in an adopted file: rows that it hides, and values that it could not keep.
 
 They are listed and resolved together with the engine's conflicts. An open one is never dropped, because it may have the
-only copy of a value. This module does not load the engine.
+only copy of a value. The same ledger keeps choices between origins. This module does not load the engine.
 """
 
 from __future__ import annotations
@@ -97,6 +97,21 @@ def set_status(tx: Tx, conflict_id: bytes, status: Status) -> None:
     """Record the user's decision."""
     sql = "UPDATE meshnode_file_conflicts SET status = ?, change = ? WHERE id = ?"
     tx.execute(sql, (status.value, _next_change(tx), conflict_id))
+
+
+def save(tx: Tx, conflict: FileConflict) -> None:
+    """Store a conflict, replacing any with the same ID."""
+    _save(tx, conflict.id, conflict.row, conflict.status, conflict.active, conflict.recorded_ms, conflict.detail)
+
+
+def get(tx: Tx, conflict_id: bytes) -> FileConflict | None:
+    """Return the conflict with this ID, or None."""
+    return next(iter(_select(tx, "id = ?", conflict_id)), None)
+
+
+def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:
+    """Return the keys of a table's rows that have a record."""
+    return [key for (key,) in tx.execute("SELECT key FROM meshnode_file_conflicts WHERE table_no = ?", (table_no,))]
 
 
 def any_active(tx: Tx) -> bool:

@@ -223,6 +223,8 @@ class AdoptionService:
     async def _adopt(self, path: Path, request: Request, *, dry_run: bool) -> AdoptedView:
         host = self._adopting[path] = self._host()
         known, in_store = await self._find(path), self._is_store(path)
+        if in_store:
+            await self._runtime.storage.read(store_move.check_movable)
         proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=in_store))
         view = AdoptedView(
             database=str(path),

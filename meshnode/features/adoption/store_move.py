@@ -13,7 +13,7 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
-from meshnode.errors import MeshError, StoreError
+from meshnode.errors import MeshError, RegistrationError, StoreError
 from meshnode.features.adoption.file import app_file, ledgers
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.sync.bindings import create_store_table, store_type
@@ -33,6 +33,16 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
 
 _PAGE_ROWS: Final = 1024
+
+
+def check_movable(tx: Tx) -> None:
+    """Raise RegistrationError if the store has a table that an adopted file cannot sync."""
+    for entry, table in queries.registered_tables(tx):
+        if isinstance(table, ReplicatedTable) and table.has_origin:
+            raise RegistrationError(
+                f"the node's database cannot be adopted, because table {entry.text!r} has an origin key: keep the "
+                "application's tables in a file of their own, and adopt that"
+            )
 
 
 def move_store_out(home: Home) -> None:

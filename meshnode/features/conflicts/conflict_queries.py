@@ -3,39 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
-from meshnode.api.views.common import parse_table
-from meshnode.api.views.conflicts import ConflictView, SideView
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import Values, parse_table
+from meshnode.api.views.conflicts import ConflictView, SideView, VersionView
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict, Version
+from meshnode.features.conflicts import versions
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import Side, same_value
+from meshnode.model.conflict import EVENT_ID_OF_RANK, Side, Status, same_value
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.membership import Membership
-from meshnode.model.site import site_text
+from meshnode.model.origin_keys import without_origin
+from meshnode.model.site import short_text, site_text
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables import pending_rows, queries, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side, lookup_values
 from meshnode.store.tables.whole_rows import WholeRows
 
 _PAGE: Final = 64  # read at a time for one subscriber
+_NO_LIMIT: Final = -1  # in SQL
 _INCOMPLETE: Final = "the delete left only the edited columns, so typed tables hide the row"
 
 
@@ -44,7 +49,12 @@ class ConflictQueries:
         self._runtime = runtime
 
     async def conflicts(
-        self, table: str | None = None, *, everything: bool = False, limit: int = CONFLICTS_PER_PAGE
+        self,
+        table: str | None = None,
+        *,
+        everything: bool = False,
+        limit: int = CONFLICTS_PER_PAGE,
+        content_id: str | None = None,
     ) -> list[ConflictView]:
         named = None if table is None else parse_table(table)
         most = max(0, min(limit, CONFLICTS_PER_PAGE))
@@ -55,12 +65,30 @@ class ConflictQueries:
                 number = TableNumbers().named(tx, *named).no
                 if number is None:
                     raise NotFoundError(f"no table named {quoted(table)}")
-            page = conflict_store.page(tx, table_no=number, everything=everything, limit=most)
-            in_files = file_conflicts.page(tx, table_no=number, everything=everything, limit=most)
-            both: list[Conflict | FileConflict] = [*page, *in_files]
-            if in_files:
-                both.sort(key=lambda each: each.recorded_ms, reverse=True)
-            return _views(tx, self._runtime.membership(tx), both[:most])
+            found = stored_conflicts(tx, number, content_id, everything=everything, limit=most)
+            found += islice(versions.open_conflicts(tx, number, content_id), most)
+            if any(isinstance(each, FileConflict) for each in found):
+                found.sort(key=attrgetter("recorded_ms"), reverse=True)
+            return _views(tx, self._runtime.membership(tx), found[:most])
+
+        return await self._runtime.storage.read(read)
+
+    async def versions(self, table: str, key: Values) -> list[VersionView]:
+        named, checked = parse_table(table), validate_values(key)
+
+        def read(tx: Tx) -> list[VersionView]:
+            found = versions.versions_of(tx, queries.Table(tx, *named), checked)
+            preferred = found.preferred_digest()
+            return [
+                VersionView(
+                    origin=site_text(row.version.site),
+                    columns=row.version.value,
+                    hlc=hlc_of_rank(row.version.rank)[:],
+                    event=row.version.rank[EVENT_ID_OF_RANK].hex(),
+                    preferred=row.digest == preferred,
+                )
+                for row in found.rows
+            ]
 
         return await self._runtime.storage.read(read)
 
@@ -86,6 +114,31 @@ class ConflictQueries:
                 yield each
             if not page:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
+
+
+def count_open(tx: Tx) -> tuple[int, int]:
+    """Return the numbers of certain and of possible open conflicts, of every kind."""
+    certain, possible = conflict_store.count_open(tx)
+    return certain + file_conflicts.count_open(tx) + versions.count_open(tx), possible
+
+
+def stored_conflicts(
+    tx: Tx, table_no: int | None, content_id: str | None, *, everything: bool, limit: int
+) -> list[Conflict | FileConflict]:
+    """Return the latest conflicts of both ledgers: up to `limit` from each, or all about one content ID."""
+    most = limit if content_id is None else _NO_LIMIT
+    found: list[Conflict | FileConflict] = [
+        *conflict_store.page(tx, table_no=table_no, everything=everything, limit=most),
+        *file_conflicts.page(tx, table_no=table_no, everything=everything, limit=most),
+    ]
+    return found if content_id is None else [each for each in found if content_id_of(each) == content_id]
+
+
+def content_id_of(conflict: Conflict | FileConflict) -> str:
+    """Return the content ID of the row that a conflict is about."""
+    return versions.content_id_of(
+        queries.key_of(conflict.key_bytes if isinstance(conflict, Conflict) else conflict.row[1])
+    )
 
 
 def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict]) -> list[ConflictView]:
@@ -150,6 +203,7 @@ def _view(
         reason=found.reason,
         recorded_ms=found.recorded_ms,
         change=found.change,
+        content_id=versions.content_id_of(key),
         detail=_INCOMPLETE if found.column is None and found.watched and _is_incomplete(tx, found) else "",
     )
 
@@ -172,21 +226,25 @@ def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str,
         for each in file_sides(tx, found)
     )
     shown, other = file_visible_side(tx, found)
+    chosen = found.detail.kind == versions.KIND and found.status is not Status.OPEN
     return ConflictView(
         id=found.id.hex(),
         table=table,
-        key=without_internal(key),
+        key=without_origin(without_internal(key)),
         column=found.detail.column,
         ours=ours,
         theirs=theirs,
         shown=shown,
         other=other if budget.reserve(other) else None,
         certainty="certain",
-        status=found.status.value,
+        status=(Status.RESOLVED if chosen else found.status).value,
+        reason=f"preferred {short_text(found.detail.first.site)}" if chosen else "",
         recorded_ms=found.recorded_ms,
         change=found.change,
         kind=found.detail.kind,
         detail=found.detail.text if found.active else "",
+        content_id=versions.content_id_of(key),
+        preferred=site_text(found.detail.first.site) if chosen else None,
     )
 
 
@@ -199,6 +257,8 @@ def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
 def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
     """Do what `visible_side` does, for a conflict in an adopted file."""
     ours, theirs = file_sides(tx, found)
+    if found.detail.kind == versions.KIND:  # the first side is the preferred one
+        return "neither" if found.status is Status.OPEN else "ours" if ours is found.detail.first else "theirs", None
     if found.active or found.detail.kind != file_conflicts.VALUE:
         return "ours" if (ours is found.detail.second) is found.active else "theirs", None
     sides = Side(ours.rank, ours.value), Side(theirs.rank, theirs.value)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from meshnode.api.views.conflicts import ConflictReceipt
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
@@ -16,7 +18,14 @@ from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.base_rows import Hidden
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.conflicts.conflict_queries import file_sides, file_visible_side, visible_side
+from meshnode.features.conflicts import versions
+from meshnode.features.conflicts.conflict_queries import (
+    content_id_of,
+    file_sides,
+    file_visible_side,
+    stored_conflicts,
+    visible_side,
+)
 from meshnode.features.conflicts.resolution import acknowledge, mark_resolved, not_a_party, preferred_side, resolve
 from meshnode.model.conflict import ID_BYTES, Status
 from meshnode.model.event import Event
@@ -28,6 +37,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables import queries
 from meshnode.store.tables.value_lookup import lookup_side
 
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
@@ -39,8 +49,12 @@ class ConflictService:
         self._adoption = adoption
 
     async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+        named = await self._runtime.storage.read(lambda tx: _find_by_any_id(tx, conflict_id))
+        if isinstance(named, FileConflict) and named.detail.kind == versions.KIND:
+            return await self._runtime.write(lambda engine: _choose_origin(engine.context, named, prefer))
+
         def find(context: Context, tx: Tx) -> tuple[Conflict | FileConflict, bytes, bool]:
-            found = _find_conflict(tx, conflict_id)
+            found = _find_conflict(tx, named.id.hex())
             on_row = isinstance(found, Conflict) and found.column is None and found.table_no in context.adopted
             return found, find_site(prefer, _sites(tx, context.membership, found)), on_row
 
@@ -58,8 +72,10 @@ class ConflictService:
         def decide(engine: Engine) -> ConflictReceipt:
             context = engine.context
             with context.transaction() as tx:
-                found = _find_conflict(tx, conflict_id)
+                found = _find_by_any_id(tx, conflict_id)
                 if isinstance(found, FileConflict):
+                    if found.detail.kind == versions.KIND:
+                        raise UsageError("a conflict between origins has no current value to keep: resolve it instead")
                     _check_open(found)
                     file_conflicts.set_status(tx, found.id, Status.ACKNOWLEDGED)
             if isinstance(found, Conflict):
@@ -68,6 +84,16 @@ class ConflictService:
                 return _receipt(tx, found.id, None, None)
 
         return await self._runtime.write(decide)
+
+
+def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> ConflictReceipt:
+    with context.transaction() as tx:
+        entry = context.tables.numbered(tx, conflict.row[0])
+        site = find_site(prefer, _sites(tx, context.membership, conflict))
+        found = versions.versions_of(tx, queries.Table(tx, entry.schema, entry.name), queries.key_of(conflict.row[1]))
+        decided = found.choose(site, context.env.wall_ms())
+        receipt = _receipt(tx, conflict.id if conflict.id in decided else decided[0], site_text(site), None)
+        return replace(receipt, status=Status.RESOLVED.value, content_id=content_id_of(conflict))
 
 
 def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, session: Session) -> Event | None:
@@ -97,15 +123,36 @@ def _check_open(found: FileConflict) -> None:
         raise UsageError(f"conflict {found.id.hex()} is already closed")
 
 
+def _find_by_any_id(tx: Tx, text: str) -> Conflict | FileConflict:
+    """Return the conflict with this ID or ID prefix, or else the one about this content ID."""
+    try:
+        return _find_conflict(tx, text)
+    except (UsageError, NotFoundError):
+        # An earlier choice between origins can be changed, so decided pairs count too.
+        found: list[Conflict | FileConflict] = [
+            pair for each in versions.contested(tx, content_id=text) for pair in each.pairs()[:1]
+        ]
+        found += stored_conflicts(tx, None, text, everything=False, limit=0)
+        if not found:
+            raise
+    if len(found) > 1:
+        raise UsageError(f"several conflicts are about {quoted(text)}: give an ID from `meshnode conflicts`")
+    return found[0]
+
+
 def _find_conflict(tx: Tx, text: str) -> Conflict | FileConflict:
     """Return the conflict with this ID or ID prefix."""
     wanted = text.lower()
     if not (_ID_DIGITS <= len(wanted) <= 2 * ID_BYTES) or wanted.strip("0123456789abcdef"):
-        raise UsageError(f"invalid conflict ID {quoted(text)}: expected {_ID_DIGITS} to {2 * ID_BYTES} hex digits")
+        raise UsageError(
+            f"invalid conflict ID {quoted(text)}: expected {_ID_DIGITS} to {2 * ID_BYTES} hex digits, or a "
+            "conflict's content ID"
+        )
     found: list[Conflict | FileConflict] = [
         *conflict_store.find_by_prefix(tx, wanted),
         *file_conflicts.find_by_prefix(tx, wanted),
     ]
+    found = found or [each for each in versions.open_conflicts(tx) if each.id.hex().startswith(wanted)]
     if not found:
         raise NotFoundError(f"no conflict has the ID {wanted}: run `meshnode conflicts --all` to list them")
     if len(found) > 1:

@@ -129,6 +129,8 @@ class Follower:
         """Rename or add a column that the table lacks. Return whether the table changed."""
         old = next((name for name in column.former_names if name in table.columns), None)
         if old is not None:
+            if table.has_origin:
+                return False  # a rename would hide every origin's values from the application
             current = table.columns[old]
             if column.name in current.former_names or is_internal(column.name) or affinity(column) != current.affinity:
                 return False

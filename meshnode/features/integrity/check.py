@@ -151,7 +151,7 @@ class _Table:
                 event = event_log.parse(bytes(data))
             except EnvelopeError:
                 continue  # reported by `check_log`
-            if event.hlc >= self._entry.horizon and event.key and self._destination.resolves(event.key):
+            if event.hlc >= self._entry.horizon and self._destination.takes(event):
                 yield event
 
     def _row(self, key_bytes: bytes, packed: bytes, reason: str | None, events: list[tuple[Rank, Event]]) -> None:

@@ -14,7 +14,7 @@ import msgspec
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.joining import adopted, deleted_rows
+from meshnode.features.joining import adopted, deleted_rows, foreign_rows
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -145,6 +145,8 @@ class JoinService:
         others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
         if (names := [each.name for each in others if each.current]) and not leave_members:
             raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
+        if not leave_members:
+            await storage.transact(foreign_rows.check_none)
         for path, problem in problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
         rematched = adopted.tables_with_ids(self._adoption.sessions)

@@ -15,6 +15,7 @@ from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Rank
+from meshnode.model.origin_keys import ORIGIN, is_forged
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -41,7 +42,9 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
         " WITHOUT ROWID"
     )
     tx.execute("CREATE TEMP TABLE meshnode_winners (rank PRIMARY KEY, table_no, key, columns, state)")
-    tx.executemany("INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged(tx, advance))
+    tx.executemany(
+        "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged(tx, context.site, advance)
+    )
     for entry in context.tables.known(tx):
         number = context.tables.number(tx, entry)
         tx.executemany("INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, NULL, ?)", _ranks(tx, number))
@@ -74,11 +77,13 @@ def pages(tx: Tx) -> Iterator[list[Winner]]:
     tx.execute("DROP TABLE temp.meshnode_winners")
 
 
-def _logged(tx: Tx, advance: Callable[[int], None]) -> Iterator[tuple[int, bytes, Rank, int, int]]:
+def _logged(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Iterator[tuple[int, bytes, Rank, int, int]]:
     sql = "SELECT position, table_no, state, event, id_prefix FROM meshnode_log WHERE state <> ?"
     for position, table_no, state, data, prefix in tx.execute(sql, (event_log.UNRESOLVED,)):
         event = event_log.parse(event_log.checked_bytes(position, data, prefix))
         advance(1)
+        if ORIGIN in (event.key or ()) and (event.site != site or is_forged(event)):
+            continue  # only its origin may sign it (profile §5.11)
         yield table_no, event.key_bytes, event.rank, position, state
 
 

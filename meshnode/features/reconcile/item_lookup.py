@@ -13,6 +13,7 @@ from meshnode.features.reconcile.scanner import ItemLocation, RowClassifier, ope
 from meshnode.limits import EVENT_BYTES
 from meshnode.model.hlc import Hlc, hlc_of_rank, rank_bytes
 from meshnode.model.membership import Membership
+from meshnode.model.origin_keys import may_sign
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import backfills, outbound_stream, resend_queue
 from meshnode.store.delivery.backlog import own_number
@@ -155,7 +156,7 @@ class ItemLookup:
             return True
         try:
             key = cbor.decode_untrusted(name.key)
-            return isinstance(key, dict) and replicated_table.resolves(key)
+            return isinstance(key, dict) and replicated_table.resolves(key) and may_sign(name.site, key)
         except (CodecError, TypeError):
             return False
 

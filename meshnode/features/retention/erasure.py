@@ -29,11 +29,12 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
+from meshnode.model.origin_keys import ORIGIN, without_origin
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.sqlite.id_maps import TableEntry, known_sites
 from meshnode.store.tables import adopted_files, row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
@@ -99,7 +100,13 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
         if destination.has_token:
             tokens = held.take_tokens(tx, destination.no, cbor.encode(dict(key)))
             keys = [{**key, destination.key[1].name: token} for token in tokens]
-        if not sum(held.unforget(tx, destination.no, _key_bytes(destination, each)) for each in keys):
+        if _means_every_origin(destination, key):
+            encoded = [cbor.encode(dict(each)) for each in (key, *_of_every_origin(tx, key))]
+        elif ORIGIN in key and held.is_forgotten(tx, destination.no, cbor.encode(without_origin(key))):
+            raise UsageError(f"this row is forgotten for every origin: undo that with a key without {ORIGIN}")
+        else:
+            encoded = [_key_bytes(destination, each) for each in keys]
+        if not sum(held.unforget(tx, destination.no, each) for each in encoded):
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
         entry.forgotten = held.any_forgotten(tx, destination.no)
         return request_table_history(context, tx, entry)
@@ -107,14 +114,36 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
 
 def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
     entry, destination = require_table(context, tx, schema, name)
-    key = complete_key(tx, destination, key)
+    if not _means_every_origin(destination, key):
+        return _forget_row(context, tx, entry, destination, complete_key(tx, destination, key))
+    held.forget(tx, destination.no, cbor.encode(dict(key)))  # also covers origins that write it later
+    entry.forgotten = True
+    keys = {cbor.encode(each): each for each in _of_every_origin(tx, key)}
+    known = row_states.load(tx, destination.no, list(keys))
+    for key_bytes in keys:  # a choice keeps its values after a row is reverted
+        erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
+    erasure_store.record_erasure(tx, erasure_store.REWRITE)
+    return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in known)
+
+
+def _means_every_origin(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
+    return ORIGIN not in key and destination.resolves({**key, ORIGIN: ""})
+
+
+def _of_every_origin(tx: Tx, key: Mapping[str, KeyValue]) -> list[dict[str, KeyValue]]:
+    return [{**key, ORIGIN: site.hex()} for site in known_sites(tx)]
+
+
+def _forget_row(
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, key: Mapping[str, KeyValue]
+) -> int:
     key_bytes = _key_bytes(destination, key)
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     if destination.has_token:
         held.remember_token(tx, destination.no, cbor.encode(without_internal(key)), int(key[destination.key[1].name]))
     entry.forgotten = True
-    shown = _remove_row(context, tx, entry, destination, key_bytes, key)
+    shown = remove_row(context, tx, entry, destination, key_bytes, key)
     erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
     adopted_files.request_erasure(tx, destination.no)
     erasure_store.remove_changes(tx, destination.no, key_bytes)
@@ -156,7 +185,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     return len(receipts)
 
 
-def _remove_row(
+def remove_row(
     context: Context,
     tx: Tx,
     entry: TableEntry,

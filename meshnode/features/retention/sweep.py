@@ -19,6 +19,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, hlc_of_rank
+from meshnode.model.origin_keys import is_forged
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
@@ -117,8 +118,8 @@ class Sweep:
             if data is None:
                 continue
             event = event_log.parse(data)
-            if self._context.membership.judge(event.site, event.hlc) is not None:
-                continue  # it is being purged (profile §9.4), so the events that it supersedes are needed
+            if self._context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
+                continue  # it does not apply (profile §9.4, §5.11), so the events that it supersedes are needed
             key = event.key_bytes
             if event.hlc > limit or key == self._doubtful:
                 self._doubtful = key

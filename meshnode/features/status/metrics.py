@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.delivery.stream_status import oldest_unacknowledged_ms
+from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.mismatches.report import find_mismatches
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to, peer_views
 from meshnode.features.status.overview import SOFTWARE
@@ -109,7 +109,7 @@ def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
         rows=sum(view.rows for view in tables),
         tables=len(tables),
         notices=queries.notice_count(tx),
-        conflicts=conflict_store.count_open(tx),
+        conflicts=count_open(tx),
         peers=peers,
         lag_ms=lag_ms,
     )

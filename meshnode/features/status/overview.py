@@ -8,11 +8,10 @@ from msgspec.structs import replace
 
 from meshnode import __version__
 from meshnode.api.views.common import ConflictCounts, Status, WaitResult
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.publish_guard import may_publish
-from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.status import file_views
 from meshnode.features.clock.service import clock_warning
+from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.members.roster import membership_warnings
 from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
 from meshnode.features.pairing import invite_management, invite_store
@@ -88,5 +87,5 @@ def with_schema_report(mesh: MeshSnapshot, home: Home, result: WaitResult) -> Wa
 
 
 def _unresolved(tx: Tx) -> ConflictCounts:
-    certain, possible = conflict_store.count_open(tx)
-    return ConflictCounts(certain=certain + file_conflicts.count_open(tx), possible=possible)
+    certain, possible = count_open(tx)
+    return ConflictCounts(certain=certain, possible=possible)

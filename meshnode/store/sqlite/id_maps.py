@@ -59,6 +59,11 @@ class SiteNumbers:
         return number
 
 
+def known_sites(tx: Tx) -> list[bytes]:
+    """Return every site that has a number, which includes all authors of stored events."""
+    return [bytes(site) for (site,) in tx.execute("SELECT site FROM meshnode_sites")]
+
+
 @dataclass(slots=True)
 class TableEntry:
     """The metadata of one (schema, table). `no` is None if nothing is stored yet."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from meshnode.model.event import KeyValue, Scalar
+from meshnode.model.event import Event, KeyValue, Scalar
+from meshnode.model.origin_keys import ORIGIN, is_forged
 from meshnode.store.tables.affinity import Affinity, key_survives, strict_accepts
 from meshnode.store.tables.renames import with_current_names
 
@@ -45,6 +46,15 @@ class ReplicatedTable:
     shows_defaults: tuple[str, ...] = ()
     has_token: bool = False  # the key is an id and a birth token (profile §5.10)
     aliases: dict[str, str] = field(default_factory=dict)  # the columns that other names in events stand for
+
+    @property
+    def has_origin(self) -> bool:
+        """Whether each row can be written only by the site that its key names (profile §5.11)."""
+        return ORIGIN in self.key_names
+
+    def takes(self, event: Event) -> bool:
+        """Return whether a logged event applies to a row. An older version may have logged a forged one."""
+        return event.key is not None and self.resolves(event.key) and not is_forged(event)
 
     def resolves(self, key: Mapping[str, KeyValue]) -> bool:
         """Return whether `key` has exactly the key columns, with values that they store unchanged (SSP/1 §13.6)."""

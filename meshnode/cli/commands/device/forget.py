@@ -2,6 +2,8 @@
 
 Other devices keep the row. --undo accepts its events again and requests them from peers. Backups, copies made by
 applications and free disk space are not erased.
+
+In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.
 """
 
 from __future__ import annotations

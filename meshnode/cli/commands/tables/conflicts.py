@@ -11,6 +11,9 @@ eight digits.
 
 An adopted file also has a conflict for each row that it hides to keep its constraints. Preferring the device that wrote
 the row brings it back.
+
+In a table with an origin key, such as those of `meshnode.memory`, each device has its own version of a row. Versions
+that differ are a conflict on every device until you prefer one there: `conflicts resolve CONTENT_ID --prefer SITE`.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ _NOTHING_WRITTEN = (
 
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--table", metavar="NAME", help="only conflicts in this table")
+    parser.add_argument("--content-id", metavar="ID", help="only conflicts about the row with this content id or key")
     parser.add_argument("--all", action="store_true", help="include resolved and acknowledged conflicts")
     parser.add_argument(
         "--limit",
@@ -48,7 +52,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     resolving = actions.add_parser(
         "resolve", description="Choose one device's value. It is written again unless it is already current."
     )
-    resolving.add_argument("id", metavar="ID", help="the conflict id, or its first eight digits")
+    resolving.add_argument("id", metavar="ID", help="the conflict id, its first eight digits, or a content id")
     resolving.add_argument(
         "--prefer",
         required=True,
@@ -84,7 +88,9 @@ def run(options: argparse.Namespace) -> int:
     else:
         print_table([_row(each) for each in found], _COLUMNS)
         for each in found:
-            if each.detail:
+            if each.kind == "origin":
+                print(_origins(each, options.app))
+            elif each.detail:
                 print(_explanation(each, options.app))
     return 0
 
@@ -94,7 +100,9 @@ _COLUMNS = ("id", "when", "table", "key", "column", "ours", "theirs", "by", "sho
 
 async def _list(options: argparse.Namespace) -> list[ConflictView]:
     async with connect.open_for_reading(options) as operations:
-        return await operations.conflicts(options.table, everything=options.all, limit=options.limit)
+        return await operations.conflicts(
+            options.table, everything=options.all, limit=options.limit, content_id=options.content_id
+        )
 
 
 async def _decide(options: argparse.Namespace) -> ConflictReceipt:
@@ -130,6 +138,16 @@ def _explanation(conflict: ConflictView, app: str | None) -> str:
         return text
     command = f"`meshnode conflicts resolve {short} --prefer {hidden.site[:_SHORT]}`"
     return f"{text}. To show it: {with_app(command, app)}"
+
+
+def _origins(conflict: ConflictView, app: str | None) -> str:
+    """Name both origins and the full content ID, which the table has no room for."""
+    short, sides = conflict.id[:_SHORT], (conflict.ours, conflict.theirs)
+    ours, theirs = (f"{cell(side.name)} ({side.site[:_SHORT]})" for side in sides)
+    text = f"{short}: {ours} and {theirs} differ on {cell(conflict.content_id)}"
+    if conflict.preferred:
+        return f"{text}; preferred {ours if conflict.shown == 'ours' else theirs}"
+    return f"{text}. To choose: {with_app(f'`meshnode conflicts resolve {short} --prefer SITE`', app)}"
 
 
 def _side_value(conflict: ConflictView, side: SideView) -> str:

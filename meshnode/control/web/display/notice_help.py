@@ -62,6 +62,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "scope": NoticeHelp("Rows excluded by this device's policy", "Review it with `meshnode policy`."),
     "reserved-name": NoticeHelp("A table has a reserved name", "Rename it on the device that writes to it."),
     "empty-key": NoticeHelp("A row without a key", "Write it with a key."),
+    "wrong-origin": NoticeHelp(
+        "A device wrote a row of another origin", "The write was dropped. If you do not trust the device, retire it."
+    ),
     "unresolved-key": NoticeHelp(
         "A row has an incompatible key", "Compare the table's primary key on both devices: see Tables."
     ),

@@ -25,7 +25,8 @@ PATH: Final = "/conflicts"
 NAME: Final = 32  # characters of a device's name on a button
 _UNDECIDED: Final = ("open", "acknowledged")  # statuses that can still be resolved
 _OUTCOMES: Final = {"ours": 0, "theirs": 1}
-_SUBJECTS: Final = {  # the kinds of conflict in which an adopted file hides a row
+_SUBJECTS: Final = {  # the kinds of conflict that are not about concurrent writes
+    "origin": "different origins",
     "unique": "same unique value",
     "id": "same id",
     "duplicate": "duplicate row",
@@ -59,6 +60,7 @@ class ConflictCard:
     sides: Sequence[SideCard]
     certainty: str
     neither: bool
+    between_origins: bool  # there is no current value, so it cannot be dismissed
     status: str
     reason: str
     recorded_ms: int
@@ -118,7 +120,8 @@ def card_of(conflict: ConflictView, own: str) -> ConflictCard:
         column=conflict.column,
         sides=sides,
         certainty="" if conflict.kind in _SUBJECTS else certainty_of(conflict.certainty, *names),
-        neither=conflict.shown not in _OUTCOMES,
+        neither=conflict.shown not in _OUTCOMES and conflict.kind != "origin",
+        between_origins=conflict.kind == "origin",
         status=conflict.status,
         reason=reason_of(conflict.reason, {side.site: name for side, name, _ in views}),
         recorded_ms=conflict.recorded_ms,

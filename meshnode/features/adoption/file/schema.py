@@ -16,6 +16,7 @@ from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Reference, Unique
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
+from meshnode.model.origin_keys import ORIGIN
 from meshnode.model.tokens import parent_name, token_name
 from meshnode.store.sqlite.database import UnreadableText
 from meshnode.store.tables.affinity import Affinity
@@ -172,6 +173,8 @@ def _check_names(table: AppTable) -> None:
         raise RegistrationError(f"it has {len(table.key)} key columns, and the limit is {KEY_COLUMNS}")
     if any(column.affinity is Affinity.REAL for column in table.key):
         raise RegistrationError("its key is a floating-point number")
+    if any(column.name == ORIGIN for column in table.key):
+        raise RegistrationError(f"its key has the column {ORIGIN}, and plain SQL could change other origins' rows")
     if table.name.count(".") > 1 or not all(table.name.split(".")):
         raise RegistrationError("its name cannot be read as NAME or SCHEMA.NAME")
     keyed = (token_name(table.name), token_name(table.key[0].name)) if table.rowid_key else (table.name,)

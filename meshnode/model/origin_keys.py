@@ -1,0 +1,29 @@
+"""Origin keys: rows that only the site named in their key may write (profile §5.11)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, TypeVar
+
+from meshnode.model.event import Event
+from meshnode.model.site import site_text
+
+V = TypeVar("V")
+
+ORIGIN: Final = "meshnode_origin"
+"""The key column that holds the id of the only site that may write the row."""
+
+
+def may_sign(site: bytes, key: Mapping[str, object] | None) -> bool:
+    """Return whether the key has no origin, or names this site as its origin."""
+    return not key or ORIGIN not in key or key[ORIGIN] == site_text(site)
+
+
+def is_forged(event: Event) -> bool:
+    """Return whether the event writes a row of another origin."""
+    return not may_sign(event.site, event.key)
+
+
+def without_origin(key: Mapping[str, V]) -> dict[str, V]:
+    """Return the part of a key that all origins' versions of a row share."""
+    return {name: value for name, value in key.items() if name != ORIGIN}
