@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from meshnode.api.column_values import parse_column_value, split_key, suggestion
 from meshnode.api.interface import Operations
 from meshnode.api.json_values import parse_value
 from meshnode.api.views.common import TableView, Values, parse_table, table_text
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.model.origin_keys import ORIGIN
 
 if TYPE_CHECKING:
     from meshnode.node.read_only import ReadOnlyNode
@@ -45,11 +48,17 @@ async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableV
 
 
 async def find_key(
-    operations: Operations | ReadOnlyNode, text: str, fields: list[str], command: str
+    operations: Operations | ReadOnlyNode, text: str, fields: list[str], command: str, *, any_origin: bool = False
 ) -> tuple[str, Values]:
-    """Return the name of a registered table and the row key in `fields`. Raises UsageError for a non-key column."""
+    """Return the name of a registered table and the row key in `fields`. Raises UsageError for a non-key column.
+
+    With `any_origin`, the key may leave out its origin column.
+    """
     table = await find_table(operations, text)
-    key, others = split_key(table, parse_fields(fields, table))
+    values = parse_fields(fields, table)
+    if any_origin and ORIGIN not in values:
+        table = replace(table, key=[column for column in table.key if column.name != ORIGIN])
+    key, others = split_key(table, values)
     if others:
         raise UsageError(f"{command} takes key columns only; not part of the key: {', '.join(others)}")
     return table.table, key

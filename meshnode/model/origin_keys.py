@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from meshnode.model.event import Event
-from meshnode.model.site import site_text
+if TYPE_CHECKING:  # commands import this module at startup
+    from meshnode.model.event import Event
 
 V = TypeVar("V")
 
@@ -16,7 +16,7 @@ ORIGIN: Final = "meshnode_origin"
 
 def may_sign(site: bytes, key: Mapping[str, object] | None) -> bool:
     """Return whether the key has no origin, or names this site as its origin."""
-    return not key or ORIGIN not in key or key[ORIGIN] == site_text(site)
+    return not key or ORIGIN not in key or key[ORIGIN] == site.hex()
 
 
 def is_forged(event: Event) -> bool:

@@ -170,7 +170,7 @@ async def files_containing(folder, text):
     return result.out.split()
 
 
-async def test_the_conflicts_command_takes_a_content_id(tmp_path):
+async def test_commands_take_a_content_id(tmp_path):
     async with (
         LocalMesh("desk") as (first,),
         Node.open(
@@ -187,6 +187,8 @@ async def test_the_conflicts_command_takes_a_content_id(tmp_path):
     assert chosen.code == 0, chosen.err
     listed = await meshnode("conflicts", "--content-id", DOOR.content_id, "--all", home=tmp_path)
     assert f"differ on {DOOR.content_id}; preferred desk" in listed.out
+    forgotten = await meshnode("forget", MEMORIES, f"content_id={DOOR.content_id}", "--output", "json", home=tmp_path)
+    assert forgotten.json["events"] == 2
 
 
 async def test_a_merge_brings_only_this_devices_versions():

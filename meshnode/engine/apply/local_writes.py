@@ -59,7 +59,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
-        _check_origin(change, key.site)
+        _check_origin(change, destination, key.site)
     now_ms = context.env.wall_ms()
     if changeset:
         events = list(_author_changeset(context, key, ((now_ms, change) for change in changes)))
@@ -191,11 +191,11 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
             )
 
 
-def _check_origin(change: LocalChange, site: bytes) -> None:
+def _check_origin(change: LocalChange, destination: ReplicatedTable, site: bytes) -> None:
     if not may_sign(site, change.key):
         raise UsageError(
-            f"only its origin can change row {key_text(change.key)} of table {change.table!r}: to write this device's "
-            f"version, set {ORIGIN} to {site_text(site)}"
+            f"only its origin can change a row of table {destination.text!r}: {ORIGIN} must be this device's site id "
+            f"{site_text(site)}, not {quoted(change.key[ORIGIN])}"
         )
 
 

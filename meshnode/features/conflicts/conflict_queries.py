@@ -249,9 +249,12 @@ def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str,
 
 
 def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
-    """Return our side and theirs. If this device wrote neither, the hidden row comes first."""
-    first, second = found.detail.first, found.detail.second
-    return (second, first) if second.site == meta.read_bytes(tx, meta.SITE) != first.site else (first, second)
+    """Return our side and theirs. If this device wrote neither, the hidden row or the lower origin comes first."""
+    sides, own = [found.detail.first, found.detail.second], meta.read_bytes(tx, meta.SITE)
+    if found.detail.kind == versions.KIND:
+        sides.sort(key=attrgetter("site"))
+    first, second = sides
+    return (second, first) if second.site == own != first.site else (first, second)
 
 
 def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:

@@ -14,6 +14,7 @@ from meshnode.errors import BehindError, NotFoundError
 from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, peer_views, wait_result
+from meshnode.home.config import DISABLED
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
@@ -142,7 +143,7 @@ class ReplicationService:
                 files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
             result, left = _with_files(result, files), end - loop.time()
             if result.complete or left <= 0 or self._runtime.closed:
-                return result
+                return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + WAIT_POLL_S  # rate-limited, because hurrying wakes this loop
                 self._runtime.peers.hurry()

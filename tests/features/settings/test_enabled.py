@@ -24,6 +24,7 @@ async def test_a_disabled_node_stays_off_the_network_and_catches_up_later():
         (finding,) = (await lap.doctor(["links"])).findings
         assert "disabled" in finding.found
         await lap.put("notes", {"id": "n1"}, {"title": "Milk"})
+        assert "disabled" in (await lap.wait(timeout_s=0)).reason
 
         assert (await lap.set_config({"enabled": True})).restart_required == ("enabled",)
         for refused in (lambda: lap.set_online(True), lap.invite):

@@ -30,5 +30,5 @@ def run(options: argparse.Namespace) -> int:
 
 async def _forget(options: argparse.Namespace) -> ForgetReport:
     async with connect.open_for_writing(options, "forget") as operations:
-        table, key = await find_key(operations, options.table, options.fields, "forget")
+        table, key = await find_key(operations, options.table, options.fields, "forget", any_origin=True)
         return await operations.forget(table, key, undo=options.undo)
