@@ -82,7 +82,7 @@ def python_api():
             value = getattr(meshnode, name)
             yield f"### {name}"
             yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
-    yield "## Memory"
+    yield "## Memory library"
     yield "Import these names from `meshnode.memory`. See [Memories and ground truths](../memory.md)."
     for name in meshnode.memory.__all__:
         value = getattr(meshnode.memory, name)

@@ -206,6 +206,7 @@ async def test_embedding(desk):
     await desk.run("meshnode", "init")
     assert await desk.python("README.md") == ["Note(id='n2', title='Bread')\n"]
     assert await desk.python("docs/embedding.md") == blocks("docs/embedding.md", "text")
+    assert await desk.python("docs/memory.md") == blocks("docs/memory.md", "text")
 
 
 async def test_control_api_and_attaching(desk):

@@ -207,6 +207,9 @@ LINES = {
         lambda bench: upsert(bench, table="meshnode_x"), "nothing", AT, "reserved-name", table="meshnode_x"
     ),
     "dropped:empty-key": Line(lambda bench: upsert(bench, key={}), "nothing", AT, "empty-key"),
+    "dropped:wrong-origin": Line(
+        lambda bench: upsert(bench, key={"meshnode_origin": "0" * 32}), "nothing", AT, "wrong-origin"
+    ),
     "dropped:unresolved-key": Line(lambda bench: upsert(bench, key={"no": 1}), "nothing", AT, "unresolved-key"),
     "dropped:forgotten": Line(forgotten, "receipt", AT),
 }
