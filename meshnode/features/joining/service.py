@@ -14,7 +14,7 @@ import msgspec
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.joining import adopted, deleted_rows
+from meshnode.features.joining import adopted, deleted_rows, foreign_rows
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -25,7 +25,7 @@ from meshnode.model.site import SiteKey
 from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.tasks import cancel_and_wait, shielded
 
 if TYPE_CHECKING:
     from meshnode.features.pairing.nearby_protocol import CodeComparison
@@ -104,14 +104,13 @@ class JoinService:
         assert key is not None
         with self._exclusively():
             await self._check_ready(merge=merge, leave_members=leave_members)
-            config = self._mesh.settings.config if runtime.running else runtime.home.config
-            mesh, inviter_name = await self._until_closed(handshake(key, config, called))
+            mesh, inviter_name = await self._until_closed(handshake(key, self._mesh.config, called))
             if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
                 return self._already_member(mesh.mesh_id, mesh.inviter, merge=merge)
             await self._check_ready(merge=merge, leave_members=leave_members)  # pairing can take minutes
             switch = asyncio.ensure_future(self._switch(key, mesh, name))
             try:
-                backup = await asyncio.shield(switch)
+                backup = await shielded(switch)
             except asyncio.CancelledError:  # the node must not stay half stopped
                 await asyncio.gather(switch, return_exceptions=True)
                 raise
@@ -148,6 +147,8 @@ class JoinService:
         others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
         if (names := [each.name for each in others if each.current]) and not leave_members:
             raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
+        if not leave_members:
+            await storage.transact(foreign_rows.check_none)
         for path, problem in problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
         rematched = adopted.tables_with_ids(self._adoption.sessions)
