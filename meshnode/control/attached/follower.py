@@ -64,6 +64,10 @@ class Follower:
                 log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="following the node", reason=str(error))
                 self._set_state(None, error)
                 await asyncio.sleep(REST_S)
+            except Exception as error:  # callers wait for this task, so it must not end
+                log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="following the node")
+                self._set_state(None, MeshError(f"cannot update the attached database: {error!r}"))
+                await asyncio.sleep(REST_S)
 
     async def close(self) -> None:
         """Close the database. Call this after `run` has ended."""

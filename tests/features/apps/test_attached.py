@@ -25,6 +25,7 @@ from meshnode.errors import (
     BusyError,
     ClosedError,
     ConfigError,
+    MeshError,
     NotFoundError,
     RegistrationError,
     TransportError,
@@ -466,3 +467,13 @@ def _from_a_thread(home: Path, database: Path) -> None:
         assert ([view.table for view in app.tables()], app.peers()) == (["items"], [])
     with pytest.raises(ClosedError):
         items.get("a")
+
+
+async def test_an_unexpected_error_in_the_follower_is_raised_instead_of_waited_for(node, tmp_path, monkeypatch):
+    def fail(projection, page):
+        raise OSError("the disk is gone")
+
+    monkeypatch.setattr(Projection, "apply", fail)
+    with pytest.raises(MeshError, match="the disk is gone"):
+        async with asyncio.timeout(PATIENCE_S), attached(tmp_path, node.home.path):
+            pass
