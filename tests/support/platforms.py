@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from functools import cache
 from pathlib import Path
@@ -33,6 +34,12 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
     """Ignore whole files before they are imported, because some import POSIX modules."""
     return True if WINDOWS and any(collection_path == TESTS / name for name in not_portable()) else None
+
+
+def pytest_runtest_logfinish() -> None:
+    """Close abandoned databases. Wine keeps every descriptor of a file until its last lock is gone, and runs out."""
+    if WINDOWS:
+        gc.collect()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
