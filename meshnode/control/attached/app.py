@@ -270,6 +270,7 @@ class Attached(TableAccess):
         at_ms: int | None = None,
         limit: int | None = None,
         offset: int = 0,
+        hidden: bool = True,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         """Yield pages of a table's current or past rows, as `Node.find_rows` does."""
@@ -281,6 +282,7 @@ class Attached(TableAccess):
             at_ms=at_ms,
             limit=limit,
             offset=offset,
+            hidden=hidden,
             timeout_s=timeout_s,
         ):
             yield page

@@ -55,7 +55,7 @@ def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -
     return [
         (event.rank, event)
         for event in found
-        if context.membership.judge(event.site, event.hlc) is None and table.resolves(event.key or {})
+        if context.membership.judge(event.site, event.hlc) is None and table.takes(event)
     ]
 
 

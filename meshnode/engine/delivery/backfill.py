@@ -14,9 +14,11 @@ from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
+from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
+from meshnode.model.origin_keys import is_forged
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import backfills, offers, resend_queue
 from meshnode.store.delivery.backfills import Backfill
@@ -200,8 +202,8 @@ def _is_needed(
     _, table_no, site_no, _ = outline[0]
     event = event_log.read_row(tx, place.position)
     assert event is not None
-    if context.membership.judge(event.site, event.hlc) is not None:
-        return False  # revoked and about to be purged, so it supersedes nothing
+    if context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
+        return False  # it does not apply, so it supersedes nothing
     key = (table_no, event.key_bytes)
     if key not in cursor.needed:
         cursor.needed[key] = CoveringSet(acceptance)
@@ -209,6 +211,7 @@ def _is_needed(
         if table_no not in cursor.thinned:
             cursor.thinned.add(table_no)
             gaps.note_sent_covering(tx, table_no)
+            announce_cut(context, tx, context.tables.numbered(tx, table_no))
         return False
     return _needs_resend(backfill, stream, own_no, place.position, site_no)
 

@@ -1,7 +1,7 @@
 """Conflicts that arise in an adopted file: rows that it hides, and values that it could not keep.
 
 They are listed and resolved together with the engine's conflicts. An open one is never dropped, because it may have the
-only copy of a value. This module does not load the engine.
+only copy of a value. The same ledger keeps choices between origins. This module does not load the engine.
 """
 
 from __future__ import annotations
@@ -99,6 +99,21 @@ def set_status(tx: Tx, conflict_id: bytes, status: Status) -> None:
     tx.execute(sql, (status.value, _next_change(tx), conflict_id))
 
 
+def save(tx: Tx, conflict: FileConflict) -> None:
+    """Store a conflict, replacing any with the same ID."""
+    _save(tx, conflict.id, conflict.row, conflict.status, conflict.active, conflict.recorded_ms, conflict.detail)
+
+
+def get(tx: Tx, conflict_id: bytes) -> FileConflict | None:
+    """Return the conflict with this ID, or None."""
+    return next(iter(_select(tx, "id = ?", conflict_id)), None)
+
+
+def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:
+    """Return the keys of a table's rows that have a record."""
+    return [key for (key,) in tx.execute("SELECT key FROM meshnode_file_conflicts WHERE table_no = ?", (table_no,))]
+
+
 def any_active(tx: Tx) -> bool:
     """Return whether any file hides a row."""
     return tx.execute("SELECT 1 FROM meshnode_file_conflicts WHERE active LIMIT 1").fetchone() is not None
@@ -107,6 +122,12 @@ def any_active(tx: Tx) -> bool:
 def active_rows(tx: Tx) -> list[RowId]:
     """Return the rows that a file hides, or shows in another version than the store's."""
     return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active"))
+
+
+def hidden_keys(tx: Tx, table_no: int) -> set[bytes]:
+    """Return the encoded keys of a table's rows that its file does not show."""
+    found = tx.execute("SELECT key FROM meshnode_file_conflicts WHERE table_no = ? AND active = ?", (table_no, _ACTIVE))
+    return {key for (key,) in found}
 
 
 def awaiting_repair(tx: Tx) -> list[RowId]:

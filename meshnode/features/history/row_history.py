@@ -32,11 +32,9 @@ _NO_CONTENT: Final = "changes to column {} are left out where this device lacks 
 def row_history(history: TableHistory, key: Values, before: str | None, limit: int) -> RowHistory:
     """Return a page of a row's history, newest first."""
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
-    ranked = [
-        each
-        for incarnation, (key_bytes, _) in enumerate(history.states_of(key), 1)
-        for each in _entries(history, [event for _, event in history.events(key_bytes)], names, incarnation)
-    ]
+    rows = [[event for _, event in history.events(key_bytes)] for key_bytes, _ in history.states_of(key)]
+    ranked = [each for number, events in enumerate(rows, 1) for each in _entries(history, events, names, number)]
+    doubts = {history.completeness.doubt_about(event, event.hlc.physical) for events in rows for event in events}
     entries = [entry for _, entry in sorted(ranked, key=lambda each: each[0], reverse=True)]
     if before is not None:
         ids = [entry.event for entry in entries]
@@ -44,9 +42,8 @@ def row_history(history: TableHistory, key: Values, before: str | None, limit: i
             raise UsageError(f"`before` must be an event in this row's history, not {quoted(before)}")
         entries = entries[ids.index(before) + 1 :]
     page, room = [], PAGE_BYTES
-    warnings = history.completeness.log_warnings()
     for entry in entries[:limit]:
-        page.append(_with_large_values(history.tx, entry, warnings))
+        page.append(_with_large_values(history.tx, entry, doubts))
         if (room := room - changes_size(page[-1].changes)) <= 0:
             break
     return RowHistory(
@@ -54,19 +51,19 @@ def row_history(history: TableHistory, key: Values, before: str | None, limit: i
         key=key,
         entries=page,
         more=len(page) < len(entries),
-        warnings=warnings,
+        warnings=[*history.completeness.warnings(), *sorted(doubts - {""}), *history.completeness.old_peer_warnings()],
     )
 
 
-def _with_large_values(tx: Tx, entry: HistoryEntry, warnings: list[str]) -> HistoryEntry:
+def _with_large_values(tx: Tx, entry: HistoryEntry, doubts: set[str]) -> HistoryEntry:
     """Load an entry's large values. A change with one whose content is missing is left out, with a warning."""
     changes = []
     for each in entry.changes:
         old, new = large_values.load(tx, each.old), large_values.load(tx, each.new)
         if not isinstance(old, LargeValue) and not isinstance(new, LargeValue):
             changes.append(replace(each, old=presentable(old), new=presentable(new)))
-        elif (warning := _NO_CONTENT.format(quoted(each.column))) not in warnings:
-            warnings.append(warning)
+        else:
+            doubts.add(_NO_CONTENT.format(quoted(each.column)))
     return replace(entry, changes=changes, certain=entry.certain and len(changes) == len(entry.changes))
 
 
@@ -102,7 +99,8 @@ def _entries(
             changes=cell_changes(shown, row.values, cells or {}),
             certain=history.completeness.has_preceding(
                 min(time_of(each or state.tombstone) for each in replaced), time_ms
-            ),
+            )
+            and not history.completeness.doubt_about(event, time_ms),
             incarnation=incarnation,
         )
         # A device signs a delete before it inserts a key again, which the user did not ask for.

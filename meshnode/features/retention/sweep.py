@@ -7,24 +7,29 @@ skipped. An interrupted sweep leaves the log consistent.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
+from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.future_data import doubtful_above
 from meshnode.features.retention.needed_events import NeededByRow, NeededEvents
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, hlc_of_rank
+from meshnode.model.origin_keys import is_forged
+from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 
 SCAN_ROWS: Final = 4096  # log rows per transaction
@@ -47,7 +52,15 @@ class Sweep:
     """One pass over a table. Call `step` until it returns False, and always call `finish`."""
 
     def __init__(
-        self, context: Context, table_no: int, choice: Choice, why: str, unconfirmed: Hlc | None = None
+        self,
+        context: Context,
+        table_no: int,
+        choice: Choice,
+        why: str,
+        unconfirmed: Hlc | None = None,
+        *,
+        until_ms: int = history_gaps.NEVER,
+        erased_ms: int = 0,
     ) -> None:
         self.events = 0
         self.bytes = 0
@@ -56,6 +69,8 @@ class Sweep:
         self._choice = choice
         self._why = why
         self._unconfirmed = unconfirmed  # see `NeededByRow`
+        self._announce = partial(announce_cut, until_ms=until_ms, erased_ms=erased_ms)
+        self._expected: tuple[AuthorSum, ...] | None = None  # the table's events before the first removal
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
@@ -119,8 +134,8 @@ class Sweep:
             if data is None:
                 continue
             event = event_log.parse(data)
-            if self._context.membership.judge(event.site, event.hlc) is not None:
-                continue  # it is being purged (profile §9.4), so the events that it supersedes are needed
+            if self._context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
+                continue  # it does not apply (profile §9.4, §5.11), so the events that it supersedes are needed
             key = event.key_bytes
             if event.hlc > limit or key == self._doubtful:
                 self._doubtful = key
@@ -142,10 +157,10 @@ class Sweep:
                 clocks[place.position] = event.site, event.hlc
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
+        if gone:
+            self._record_gaps(tx, entry, [gaps[position] for position in gone])
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
-        for gap in {gaps[position] for position in gone}:
-            history_gaps.record(tx, self._table_no, gap)
         removed = [clocks[position] for position in gone]
         replay_bounds.record_removed(tx, self._context.site, removed)
         clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])
@@ -153,6 +168,15 @@ class Sweep:
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+
+    def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
+        """Tell the members before the first removal, and record the gaps that the next one leaves."""
+        if self._expected is None:
+            self._expected = self._announce(self._context, tx, entry)
+        for reason in {gap.reason for gap in gaps}:
+            alike = [gap for gap in gaps if gap.reason == reason]
+            times = max(gap.until_ms for gap in alike), max(gap.exact_from_ms for gap in alike)
+            history_gaps.record(tx, entry, Gap(reason, *times, expected=self._expected))
 
     def _gap(self, event: Event, state: RowState, *, needed: bool) -> Gap:
         """Return the gap that removing an event leaves. A superseded one matters only before the row's last event."""
