@@ -23,6 +23,7 @@ class Settings(TypedDict, total=False):
     name: str
     port: int
     listen: str
+    enabled: bool
     peers: list[str]
     mdns_enabled: bool
     allow_interfaces: list[str]
