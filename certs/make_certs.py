@@ -17,7 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from meshnode.model.record import seal_binding
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.certificates import self_signed, spki_digest
+from meshnode.net.quic.certificates import self_signed
+from meshnode.net.transport.binding import spki_digest
 
 MESH = bytes(range(16))
 OTHER_MESH = bytes(range(16, 32))

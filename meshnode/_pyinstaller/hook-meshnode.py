@@ -1,6 +1,6 @@
 """Declare the imports that PyInstaller cannot detect."""
 
-from PyInstaller.utils.hooks import can_import_module, collect_submodules
+from PyInstaller.utils.hooks import can_import_module, collect_dynamic_libs, collect_submodules
 
 from meshnode import _MODULES
 
@@ -10,3 +10,5 @@ hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  
 hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # imported by msgspec's C extension
 if can_import_module("sqlcipher3.dbapi2"):
     hiddenimports.append("sqlcipher3.dbapi2")  # the extra `encrypted`
+if can_import_module("iroh"):  # the extra `iroh`, which loads its library with ctypes
+    binaries = collect_dynamic_libs("iroh")

@@ -13,6 +13,7 @@ from meshnode.errors import CloseCode, StoreError
 from meshnode.features.pairing.pairing_jobs import PairingJobs
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
+from meshnode.model.iroh_address import IrohAddress, iroh_id
 from meshnode.model.site import SiteKey
 from meshnode.node.local import LocalNode, open_local
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, initialize_joined_home
@@ -39,6 +40,12 @@ async def create_member_homes(founder: Home, folders: list[Path], address: str) 
     return homes
 
 
+async def iroh_address(home: Home, socket_address: str) -> str:
+    """Return the iroh address of a node that will listen at `socket_address`."""
+    async with open_local(home, writing=True) as node:
+        return IrohAddress(iroh_id(home.site_key(), node.storage.engine.context.mesh_id), "", (socket_address,)).text()
+
+
 async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
     home = Home(folder, Config())
     home.prepare()
@@ -49,7 +56,7 @@ async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
         raise StoreError(f"could not admit {folder.name}: {records.name.lower()}")
     context = node.storage.engine.context
     initialize_joined_home(
-        home, key, JoinedMesh(context.mesh_id, context.founder, context.site, records, address), folder.name
+        home, key, JoinedMesh(context.mesh_id, context.founder, context.site, records, (address,)), folder.name
     )
     return home.reloaded()
 

@@ -97,6 +97,13 @@ class CatchUp(Figure, frozen=True, kw_only=True):
     event_bytes: float
 
 
+class TransportRates(Figure, frozen=True, kw_only=True):
+    """Catch-up rates in events per second, over the QUIC endpoint and over a direct iroh path."""
+
+    quic_per_s: float
+    iroh_per_s: float
+
+
 class Live(Figure, frozen=True, kw_only=True):
     """Latency of sequential writes, from the call on one node to a subscriber on another."""
 
@@ -151,6 +158,7 @@ class Figures(Figure, frozen=True, kw_only=True):
     live_control: Live | None = None  # through the control sockets of two nodes
     fan_out: FanOut | None = None
     idle: Idle | None = None
+    iroh: TransportRates | None = None
     growth: tuple[Window, ...] = ()
     growth_run: CatchUp | None = None  # the separate catch-up behind `growth`, if any
 
@@ -169,6 +177,8 @@ def ratios(figures: Figures) -> dict[str, float]:
         found["apply_to_upserts"] = safe_ratio(apply.per_s, ceilings.upserts_per_s)
     if figures.goodput is not None:
         found["goodput_to_aioquic"] = safe_ratio(figures.goodput.own_mb_per_s, figures.goodput.bare_mb_per_s)
+    if figures.iroh is not None:
+        found["iroh_to_quic"] = safe_ratio(figures.iroh.iroh_per_s, figures.iroh.quic_per_s)
     if figures.fan_out is not None:
         found["fan_out_to_one"] = safe_ratio(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
     if (idle := figures.idle) is not None and idle.peers > 1:

@@ -24,9 +24,13 @@ from meshnode.bench.goodput import goodput
 from meshnode.bench.idle_cost import fan_out, idle
 from meshnode.bench.plan import Plan
 from meshnode.bench.results import CatchUp, Figure, Figures, Live, Machine, Start, Window, median_result
+from meshnode.bench.transports import compare_transports
 from meshnode.bench.two_nodes import catch_up, live, pair, start
 from meshnode.bench.write_rate import author
 from meshnode.errors import UsageError
+from meshnode.home.config import Config
+from meshnode.home.iroh_settings import require_extra
+from meshnode.model.record import TRANSPORT_IROH
 from meshnode.runtime.storage import wall_ms
 
 F = TypeVar("F", bound=Figure)
@@ -42,7 +46,9 @@ SCENARIOS: Final = (
     "fan-out",
     "idle",
     "growth",
+    "iroh",
 )
+_ONLY_IF_NAMED: Final = frozenset({"iroh"})  # needs an extra, and may ask the router to map a port
 _OF_A_PAIR: Final = frozenset({"start", "catch-up", "live", "growth"})
 
 ProgressCallback = Callable[[str], None]
@@ -62,10 +68,12 @@ def machine() -> Machine:
 
 
 def select_scenarios(only: Collection[str]) -> frozenset[str]:
-    """Return the named scenarios, or all if none is named. Raises UsageError for an unknown name."""
+    """Return the named scenarios, or the default ones if none is named. Raises UsageError for an unknown name."""
     if unknown := sorted(set(only) - set(SCENARIOS)):
         raise UsageError(f"unknown scenario {unknown[0]!r}: choose {', '.join(SCENARIOS[:-1])} or {SCENARIOS[-1]}")
-    return frozenset(only or SCENARIOS)
+    if "iroh" in only:
+        require_extra(Config(transports=[TRANSPORT_IROH]))
+    return frozenset(only) or frozenset(SCENARIOS) - _ONLY_IF_NAMED
 
 
 async def measure(plan: Plan, only: Collection[str], folder: Path, on_progress: ProgressCallback) -> Figures:
@@ -100,6 +108,7 @@ class _Run:
             "apply": lambda folder: apply(folder / "apply", plan.apply_s, plan.apply_events),
             "live": lambda folder: live_embedded(folder, plan.live_writes),
             "fan-out": lambda folder: fan_out(folder, plan.fan_out_peers, plan.fan_out_events),
+            "iroh": lambda folder: compare_transports(folder, plan),
             "idle": lambda folder: idle(folder, plan.idle_peers, plan.idle_s),
         }
         for name in SCENARIOS:

@@ -18,6 +18,7 @@ from meshnode.bench.homes import (
     create_member_homes,
     database_bytes,
     event_bytes,
+    iroh_address,
     log_end,
     open_read_only,
 )
@@ -25,6 +26,8 @@ from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, fail_on_timeo
 from meshnode.bench.results import CatchUp, Live, Start, Window, latency_summary, safe_ratio
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
+from meshnode.home.config_file import change_settings
+from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.storage import wall_ms
 
 SAMPLE_S: Final = 0.01  # sampling interval during catch-up
@@ -47,11 +50,16 @@ class Pair:
 
 
 @asynccontextmanager
-async def pair(folder: Path) -> AsyncIterator[Pair]:
-    """Create the homes and processes for one round."""
+async def pair(folder: Path, transport: str = TRANSPORT_QUIC) -> AsyncIterator[Pair]:
+    """Create the homes and processes for one round. iroh runs without relays or discovery."""
     ports = free_port(), free_port()
     home = await create_founder_home(folder / "a")
-    (other,) = await create_member_homes(home, [folder / "b"], f"{LOOPBACK}:{ports[0]}")
+    address = f"{LOOPBACK}:{ports[0]}"
+    if transport == TRANSPORT_IROH:
+        address = await iroh_address(home, address)
+    (other,) = await create_member_homes(home, [folder / "b"], address)
+    for each in (home, other):
+        change_settings(each.config_path, {"transports": [transport], "iroh_relays": []})
     async with NodeProcess(home, ports[0]) as a:
         b = NodeProcess(other, ports[1], (ports[0],))
         try:

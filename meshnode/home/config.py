@@ -11,8 +11,10 @@ from typing import Annotated, Any, get_args, get_type_hints
 import msgspec
 
 from meshnode.errors import ConfigError, MeshError, ProtocolError, UsageError
-from meshnode.limits import LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
+from meshnode.limits import IROH_RELAYS, LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
+from meshnode.model.iroh_address import PUBLIC_RELAYS, is_relay_url
 from meshnode.model.policy import Policy
+from meshnode.model.record import TRANSPORT_QUIC, TRANSPORTS
 from meshnode.model.scope import Scope
 from meshnode.net.host.wifi_policy import WifiPolicy
 
@@ -60,6 +62,15 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")
     ] = True
     peers: Annotated[list[str], _live('addresses to connect to without discovery, as "host:port"')] = []
+    transports: Annotated[
+        list[str], _at_start('"quic" for the LAN and `peers`; add "iroh" to sync from anywhere (needs the extra)')
+    ] = msgspec.field(default_factory=lambda: [TRANSPORT_QUIC])
+    iroh_relays: Annotated[
+        list[str], _at_start('URLs of iroh relays; "public" stands for iroh\'s public ones, and empty uses none')
+    ] = msgspec.field(default_factory=lambda: [PUBLIC_RELAYS])
+    iroh_discovery: Annotated[bool, _at_start("publish and look up iroh addresses on iroh's public DNS servers")] = (
+        False
+    )
     mdns_enabled: Annotated[bool, _live("announce this node and discover peers by mDNS")] = True  # NEOTH
     allow_interfaces: Annotated[
         list[str], _live("interface names or patterns to use for discovery; empty uses all physical ones")
@@ -207,6 +218,7 @@ def _errors(config: Config) -> Iterator[str]:
         yield f"max_links must be a number from 1 to {LIVE_CONNECTIONS}, not {config.max_links}"
     if not 0 <= config.replay_budget_days <= REPLAY_BUDGET_DAYS:
         yield f"replay_budget_days must be 1 to {REPLAY_BUDGET_DAYS} or 0 (no limit), not {config.replay_budget_days}"
+    yield from _transport_errors(config)
     yield from _ssid_errors(config.trusted_ssids)
     for pattern in config.scope:
         if (fault := _pattern_error(pattern)) is not None:
@@ -217,6 +229,17 @@ def _errors(config: Config) -> Iterator[str]:
         yield f"listen must be an IP address of this device, not {_shown(config.listen)}"
     if config.peers:
         yield from _peer_errors(config.peers)
+
+
+def _transport_errors(config: Config) -> Iterator[str]:
+    names = config.transports
+    if not names or len(set(names)) < len(names) or not set(names) <= set(TRANSPORTS):
+        yield f'transports must be ["quic"], ["iroh"] or ["quic", "iroh"], not {_shown(names)}'
+    if len(config.iroh_relays) > IROH_RELAYS:
+        yield f"iroh_relays: at most {IROH_RELAYS} relays, not {len(config.iroh_relays)}"
+    if any(url != PUBLIC_RELAYS and not is_relay_url(url) for url in config.iroh_relays):
+        # The value is not quoted, because it may contain a password.
+        yield 'iroh_relays: each entry must be "public" or a URL such as "https://relay.example.org", without a login'
 
 
 def _pattern_error(pattern: str) -> str | None:

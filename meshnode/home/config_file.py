@@ -21,6 +21,7 @@ from meshnode.home.config_toml import (
     parse_valid_settings,
     update_config_text,
 )
+from meshnode.home.iroh_settings import require_extra
 from meshnode.limits import CONFIG_BYTES
 from meshnode.util.private_files import open_file, write_private
 
@@ -82,10 +83,13 @@ def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> Fil
     for _ in range(ATTEMPTS):
         original = read_text(path)
         before, text = edit(original)
+        after = parse_config_text(text)
+        if after.config.transports != before.transports:
+            require_extra(after.config)
         with suppress(_ConcurrentEditError):
             if text != original:
                 _write(path, original, text)
-            return FileChange(before, parse_config_text(text))
+            return FileChange(before, after)
     raise ConfigError(f"{path} is being changed by another program: nothing was written, try again")
 
 

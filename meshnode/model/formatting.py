@@ -77,3 +77,8 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     names = {each.casefold(): each for each in known}
     near = difflib.get_close_matches(name.casefold(), names, n=1)
     return f", did you mean {names[near[0]]!r}?" if near else ""
+
+
+def transport_text(transport: str | None) -> str:
+    """Return a peer's `transport` for display: LAN, direct or relayed, or an empty string if it is not connected."""
+    return "LAN" if transport == "lan" else transport or ""

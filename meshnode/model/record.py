@@ -29,6 +29,8 @@ ROLES: Final = frozenset({AUTHORITY, MEMBER, READER})
 
 BOOT_BYTES: Final = 8
 TRANSPORT_QUIC: Final = "quic"
+TRANSPORT_IROH: Final = "iroh"
+TRANSPORTS: Final = (TRANSPORT_QUIC, TRANSPORT_IROH)
 PORT_MAX: Final = 65535
 
 
@@ -179,10 +181,10 @@ def _void(fields: dict[str, Any]) -> Void:
 
 
 def _binding(fields: dict[str, Any]) -> TransportBinding:
-    if fields["transport"] != TRANSPORT_QUIC:
-        raise MalformedError("transport must be quic")
+    if fields["transport"] not in TRANSPORTS:
+        raise MalformedError("transport must be quic or iroh")
     return TransportBinding(
-        TRANSPORT_QUIC,
+        fields["transport"],
         _bytes(fields["spki"], DIGEST_BYTES, "spki"),
         _bytes(fields["public_key"], PUBLIC_KEY_BYTES, "public_key"),
         _unsigned(fields["issued"], U64_MAX, "issued"),
@@ -267,12 +269,14 @@ def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:
     return data
 
 
-def seal_binding(key: SiteKey, external_aad: bytes, spki: bytes, issued: int) -> bytes:
+def seal_binding(key: SiteKey, external_aad: bytes, spki: bytes, issued: int, transport: str = TRANSPORT_QUIC) -> bytes:
     """Sign a binding between `key` and the TLS key with this SubjectPublicKeyInfo digest (profile §7)."""
-    return seal_record(key, external_aad, TransportBinding(TRANSPORT_QUIC, spki, key.public_key, issued))
+    return seal_record(key, external_aad, TransportBinding(transport, spki, key.public_key, issued))
 
 
-def open_binding_untrusted(data: bytes, external_aad: bytes) -> tuple[TransportBinding, bytes]:
+def open_binding_untrusted(
+    data: bytes, external_aad: bytes, transport: str = TRANSPORT_QUIC
+) -> tuple[TransportBinding, bytes]:
     """Verify a binding and return it with the site that it authenticates. Raises EnvelopeError.
 
     A binding is self-certifying: its payload holds the public key, whose site id must equal the kid.
@@ -281,5 +285,7 @@ def open_binding_untrusted(data: bytes, external_aad: bytes) -> tuple[TransportB
     binding = parse_record_untrusted(envelope, data).body
     if not isinstance(binding, TransportBinding) or site_id_of(binding.public_key) != envelope.kid:
         raise MalformedError("the binding's public key does not match its site id")
+    if binding.transport != transport:
+        raise MalformedError(f"transport must be {transport}")
     cose.check_signature(envelope, external_aad, binding.public_key)
     return binding, envelope.kid

@@ -213,11 +213,15 @@ class Node(LocalNode):
     async def _join(self) -> None:
         from meshnode.features.pairing.invite_join import join  # needed only for the first start
 
-        require_enabled(self._options.settings_of(self.home) or self.home.config)
+        config = self._options.settings_of(self.home) or self.home.config
+        require_enabled(config)
         await asyncio.to_thread(self.home.prepare)
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
         name = self._options.settings.get("name", self.home.config.name)
-        await join(self.home, self._options.invite, name=name)
+        network = {each: getattr(config, each) for each in ("listen", "transports", "iroh_relays", "iroh_discovery")}
+        config = msgspec.structs.replace(self.home.config, **network)
+        home = Home(self.home.path, config, passphrase=self.home.passphrase, encrypt=self.home.encrypt)
+        await join(home, self._options.invite, name=name)
 
     async def _merge_if_invited(self) -> None:
         invite = self._options.invite

@@ -14,6 +14,7 @@ from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.directory import Home
+from meshnode.home.iroh_settings import require_extra
 from meshnode.home.network_settings import DialFilter
 
 
@@ -25,6 +26,9 @@ class Settings(TypedDict, total=False):
     listen: str
     enabled: bool
     peers: list[str]
+    transports: list[str]
+    iroh_relays: list[str]
+    iroh_discovery: bool
     mdns_enabled: bool
     allow_interfaces: list[str]
     deny_interfaces: list[str]
@@ -54,7 +58,7 @@ class OpenOptions:
 
     def validated(self) -> OpenOptions:
         """Return these options. Raises ConfigError for an unknown setting or an invalid value."""
-        with_settings(Config(), self.settings)
+        require_extra(with_settings(self.config or Config(), self.settings))
         if self.config is not None and self.settings:
             raise UsageError("pass either `config` or individual settings, not both")
         if not isinstance(self.invite, str):

@@ -67,7 +67,7 @@ class JoinedMesh:
     founder: bytes  # the founder's public key
     inviter: bytes
     records: tuple[bytes, ...]
-    address: str  # the inviter's address (profile §11)
+    addresses: tuple[str, ...]  # the inviter's (profile §11)
 
 
 def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str) -> int:
@@ -81,12 +81,13 @@ def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str
 
 
 def store_admission(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
-    """Store the inviter's records and address. Raises PairingError unless they make this device a member."""
+    """Store the inviter's records and addresses. Raises PairingError unless they make this device a member."""
     assert context.key is not None
     add_records(context, tx, mesh.records, peer=mesh.inviter)
     if not context.membership.is_peer(context.key.site, context.key.public_key):
         raise PairingError("the inviter's records do not make this device a member: ask for another invite")
-    peers.save_address(tx, mesh.inviter, mesh.address, context.env.wall_ms())
+    for address in mesh.addresses:
+        peers.save_address(tx, mesh.inviter, address, context.env.wall_ms())
 
 
 def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_name: str) -> JoinView:

@@ -13,7 +13,7 @@ from meshnode.errors import CloseCode
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
-from meshnode.wire.frames import CompareFrame, Hello, Progress, Request, WatermarkEntry
+from meshnode.wire.frames import CompareFrame, Hello, IrohRecords, Progress, Request, WatermarkEntry
 from meshnode.wire.stream_state import AdoptEpoch, ReceivedFrame, Settlement
 
 RewindPoint: TypeAlias = Literal["genesis", "settled"]
@@ -132,6 +132,13 @@ class PeerCompares:
 
 
 @dataclass(frozen=True, slots=True)
+class PeerIrohRecords:
+    """A frame for the node's iroh directory (feature `iroh`); it does not affect delivery."""
+
+    frame: IrohRecords
+
+
+@dataclass(frozen=True, slots=True)
 class PeerProgress:
     """A frame for the node's `features.progress.gossip` (feature `progress`); it does not affect delivery."""
 
@@ -176,6 +183,7 @@ Effect: TypeAlias = (
     | PeerWatermarks
     | PeerCompares
     | PeerProgress
+    | PeerIrohRecords
     | PeerBye
     | Notice
     | Close

@@ -18,6 +18,7 @@ from meshnode.sync.effects import (
     PeerBye,
     PeerCompares,
     PeerHello,
+    PeerIrohRecords,
     PeerProgress,
     PeerWatermarks,
     RolledBack,
@@ -43,6 +44,7 @@ from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
     FEATURE_COVERING,
+    FEATURE_IROH,
     FEATURE_LIVE,
     FEATURE_OFFER,
     FEATURE_PROGRESS,
@@ -53,6 +55,7 @@ from meshnode.wire.frames import (
     ControlFrame,
     Hello,
     Introduce,
+    IrohRecords,
     Links,
     Nak,
     Open,
@@ -252,6 +255,10 @@ class Session:
         """Send progress reports, if the peer agreed to the feature."""
         return [control_message(message)] if FEATURE_PROGRESS in self._features and not self._closed else []
 
+    def iroh_records(self, message: IrohRecords) -> list[Effect]:
+        """Send iroh records, if the peer agreed to the feature."""
+        return [control_message(message)] if FEATURE_IROH in self._features and not self._closed else []
+
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Allow or pause publishing. A node that may be a duplicate must not publish (profile §8)."""
         self._held = not allowed
@@ -352,6 +359,8 @@ class Session:
                 self._sending().linked_to(frozenset(message.sites))
             case Progress():
                 return [PeerProgress(message)]
+            case IrohRecords():
+                return [PeerIrohRecords(message)]
             case Bye():
                 self._leaving = True
                 return [PeerBye(message.code, message.reason)]

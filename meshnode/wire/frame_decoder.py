@@ -25,6 +25,7 @@ from meshnode.limits import (
     FRONTIER_SITES,
     HELLO_BYTES,
     INTRODUCE_BYTES,
+    IROH_RECORDS,
     LABEL_BYTES,
     LINKED_SITES,
     NAME_BYTES,
@@ -167,14 +168,18 @@ def _report_version(value: Any) -> Version:
     return Version(field_decoder.u64(value[0]), field_decoder.byte_string(0, ID_BYTES)(value[1]))
 
 
-def _reports(value: Any) -> tuple[bytes, ...]:
-    if len(field_decoder.byte_strings(value)) > REPORT_SITES:
-        raise ProtocolError(f"more than {REPORT_SITES} entries", CloseCode.LIMIT)
-    return tuple(value)
+def _byte_strings(most: int) -> FieldReader:
+    def read(value: Any) -> tuple[bytes, ...]:
+        if len(field_decoder.byte_strings(value)) > most:
+            raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
+        return tuple(value)
+
+    return read
 
 
 _PROGRESS: Final = field_decoder.struct(
-    frames.Progress, {"have": field_decoder.mapping(_SITE, _report_version, REPORT_SITES), "reports": _reports}
+    frames.Progress,
+    {"have": field_decoder.mapping(_SITE, _report_version, REPORT_SITES), "reports": _byte_strings(REPORT_SITES)},
 )
 _CONTROL: Final[Mapping[str, FieldReader]] = {
     "introduce": field_decoder.struct(
@@ -197,6 +202,7 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
+    frames.FEATURE_IROH: {"iroh": field_decoder.struct(frames.IrohRecords, {"records": _byte_strings(IROH_RECORDS)})},
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),

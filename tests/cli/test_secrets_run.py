@@ -171,7 +171,7 @@ async def test_nodes_with_known_tls_keys_leak_no_secret(tmp_path: Path, caplog: 
         await linked(b, a)
         for node in (a, b):
             assert node._network is not None
-            identity = node._network._endpoint.identity
+            identity = node._network._transports.quic.identity
             key = identity.tls_key
             raw = key.private_bytes(Encoding.Raw, PrivateFormat.Raw, NoEncryption())  # type: ignore[union-attr]
             secrets |= {f"TLS key {len(secrets)}": raw, f"site key {len(secrets)}": identity.key.seed}

@@ -42,6 +42,6 @@ async def test_a_member_connects_during_a_handshake_flood(tmp_path: Path) -> Non
             assert opened["retries"] > 0
             assert opened["answered"] > 0
             assert a._network is not None
-            assert a._network._endpoint.authenticator.handshaking <= 64
+            assert a._network._transports.authenticator.handshaking <= 64
             assert [peer.linked for peer in await a.peers()] == [True]
         assert await flood.wait() == 0

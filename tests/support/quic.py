@@ -22,6 +22,7 @@ from meshnode.errors import CloseCode
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import ALPN_SYNC, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 from support.datagrams import datagram_endpoint
+from support.transport import TRANSPORT, IrohStation
 
 CERTS = Path(__file__).parents[2] / "certs"
 MESH = bytes(range(16))
@@ -164,7 +165,7 @@ async def station(
 ) -> AsyncIterator[Station]:
     """Run an endpoint on loopback."""
     here = Station({member.site for member in members})
-    here.endpoint = await Endpoint.create(
+    here.endpoint = await (IrohStation if TRANSPORT == "iroh" else Endpoint).create(
         "127.0.0.1",
         0,
         identity=own or identity(key, mesh),

@@ -100,6 +100,7 @@ class PeerView(View, frozen=True, kw_only=True):
     retired: bool = False
     linked: bool = False
     address: str | None = None  # the current address, or the last one that worked
+    transport: str | None = None  # lan (the QUIC endpoint), or direct or relayed (iroh); None if not connected
     opened_by_us: bool | None = None
     software: str = ""
     last_seen_ms: int | None = None
@@ -177,6 +178,7 @@ class Status(View, frozen=True, kw_only=True):
     discovery: str = "off"  # "on", "off", or the reason why it degraded (profile §11)
     discovery_off: str = ""  # why discovery is off
     skipped_interfaces: dict[str, str] = {}  # interfaces that discovery does not use, with reasons
+    iroh_relay: str | None = None  # the relay that iroh has chosen, or empty; None unless iroh is running
     restart_required: list[str] = []  # settings changed in config.toml that need a restart
     notices: list[NoticeView] = []
     warnings: list[str] = []  # clock and membership problems that need action (profile §9)

@@ -13,6 +13,7 @@ from markupsafe import Markup, escape
 
 from meshnode.control.web.assets import Assets
 from meshnode.control.web.display import texts
+from meshnode.model.formatting import transport_text
 
 _OWN: Final = re.compile(r"meshnode (?!join\b|pair\b|demo\b|--home\b)")
 
@@ -44,6 +45,7 @@ class Renderer:
             texts.count,
         ):
             self._templates.filters[filter_.__name__ if filter_ is not texts.count else "counted"] = filter_
+        self._templates.filters["transport_text"] = transport_text
         self._templates.filters["message"] = partial(format_message, home=home)
         self._templates.globals["static"] = assets.url
 

@@ -14,6 +14,7 @@ from meshnode.errors import CloseCode
 from meshnode.features.discovery.dial_state import (
     PERSISTENT_FAILURES,
     Attempt,
+    DialAddress,
     DialPolicy,
     DialReason,
     DialState,
@@ -30,8 +31,8 @@ class _Occupancy:
 
     taken: frozenset[bytes]  # sites that are connected or being dialed
     nearest: frozenset[bytes]  # this node's ring neighbours among them
-    fixed: frozenset[Address]  # being dialed as static peers
-    others: frozenset[Address]  # being dialed as members
+    fixed: frozenset[DialAddress]  # being dialed as static peers
+    others: frozenset[DialAddress]  # being dialed as members
     scarce: bool  # there are more members than `max_links`
     full: bool  # the limit on attempts to unannounced members is reached
 
@@ -99,6 +100,14 @@ class DialPlan:
             target.worked = tuple(dict.fromkeys(addresses))[:ADDRESSES_PER_SITE]
             target.due = min(target.due, self._first_due(site, now))
 
+    def replace_addresses(self, site: bytes, addresses: Iterable[DialAddress], now: float) -> None:
+        """Replace a site's stored addresses with newer ones, which resets the backoff."""
+        target = self._targets.get(site)
+        if target is not None:
+            target.worked = tuple(addresses)
+            target.overtake()
+            self._reset_backoff(target, self._first_due(site, now), yields=self._yields(site))
+
     def seen(self, site: bytes, boot: bytes, addresses: Iterable[Address], now: float) -> None:
         """Record a verified announcement. A new boot id or address resets the backoff."""
         target = self._targets.get(site)
@@ -144,7 +153,7 @@ class DialPlan:
 
     def _first_due(self, site: bytes, now: float) -> float:
         wait = self._policy.yield_s if self._yields(site) else 0.0
-        return now + wait * (0.5 + self._random() / 2)
+        return now + self._policy.delay_s + wait * (0.5 + self._random() / 2)
 
     def _yields(self, site: bytes) -> bool:
         return self._own_site > site
@@ -185,9 +194,9 @@ class DialPlan:
                 target.failures = 0
             self._back_off(target, now, code, why, ours)
 
-    def succeeded(self, attempt: Attempt, address: Address, site: bytes, now: float) -> None:
+    def succeeded(self, attempt: Attempt, address: DialAddress, site: bytes, now: float) -> None:
         """Record a successful attempt, and try its address first next time."""
-        if address in self._targets:  # a static address, even if it was dialed for a member
+        if isinstance(address, Address) and address in self._targets:  # static, even if dialed for a member
             self._site_of[address] = site
         if isinstance(attempt.target, Address) and attempt.target in self._targets:
             self._site_of[attempt.target] = site
@@ -204,7 +213,7 @@ class DialPlan:
             target.due, target.yields = max(target.due, now + self._policy.settled_s), False
         self._redial_if_requested(site, now)
 
-    def passed_over(self, attempt: Attempt, address: Address, site: bytes) -> None:
+    def passed_over(self, attempt: Attempt, address: DialAddress, site: bytes) -> None:
         """Record that a different site answered at this address. The attempt continues with its other addresses."""
         target = self._targets.get(attempt.target)
         if target is not None:
@@ -293,7 +302,7 @@ class DialPlan:
     def _occupancy(self) -> _Occupancy:
         """Summarize links and attempts once for all targets, since up to 256 are checked on every change."""
         taken = set(self._linked)
-        fixed, others = set[Address](), set[Address]()
+        fixed, others = set[DialAddress](), set[DialAddress]()
         unannounced = 0
         for name, target in self._targets.items():
             if target.active_attempts and not self._likely_online(name, target):

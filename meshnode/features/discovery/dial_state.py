@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import TypeAlias
 
 from meshnode.errors import CloseCode
 from meshnode.limits import ADDRESSES_PER_SITE
+from meshnode.model.iroh_address import IrohAddress
 from meshnode.net.host.addresses import Address
+
+DialAddress: TypeAlias = Address | IrohAddress
 
 # Refusals that a quick retry cannot fix, because one of the two nodes has to change first.
 PERSISTENT_FAILURES = frozenset(
@@ -45,8 +49,8 @@ class DialReason:
     in_s: float = 0.0  # time until the next attempt
     failures: int = 0  # consecutive
     error: str = ""  # why the last attempt failed or the last link ended
-    addresses: tuple[Address, ...] = ()  # in dial order
-    elsewhere: tuple[tuple[Address, bytes], ...] = ()  # addresses at which a different site answered
+    addresses: tuple[DialAddress, ...] = ()  # in dial order
+    elsewhere: tuple[tuple[DialAddress, bytes], ...] = ()  # addresses at which a different site answered
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +62,7 @@ class DialPolicy:
     lasting_s: float = 30.0  # replaces `base_s` for PERSISTENT_FAILURES
     lasting_cap_s: float = 600.0
     yield_s: float = 0.5  # the larger site id waits for the smaller to dial, which avoids most duplicate links
+    delay_s: float = 0.0  # added before a first attempt, so that a preferred transport can connect
     settled_s: float = 10.0  # a link that ends sooner than this counts as a failure
     news_s: float = 1.0  # minimum interval between attempts, against floods of announcements
     at_once: int = 16  # concurrent attempts; stays within peers' handshake limits
@@ -70,16 +75,16 @@ class Attempt:
 
     target: bytes | Address
     expect_site: bytes | None
-    addresses: tuple[Address, ...]
+    addresses: tuple[DialAddress, ...]
 
 
 @dataclass(slots=True)
 class Target:
     """The dial state of a member or static peer."""
 
-    worked: tuple[Address, ...] = ()  # most recently successful first
-    seen: tuple[Address, ...] = ()  # announced now
-    fixed: tuple[Address, ...] = ()  # configured by the user
+    worked: tuple[DialAddress, ...] = ()  # most recently successful first
+    seen: tuple[DialAddress, ...] = ()  # announced now
+    fixed: tuple[DialAddress, ...] = ()  # configured by the user
     boot: bytes = b""
     failures: int = 0
     due: float = 0.0
@@ -89,7 +94,7 @@ class Target:
     overtaken: Attempt | None = None  # a superseded attempt that is still running
     own: bool = False  # this node's own address; skipped until the network or settings change
     error: str = ""  # why the last attempt failed or the last link ended
-    elsewhere: dict[Address, bytes] = field(default_factory=dict)  # unexpected sites, by address
+    elsewhere: dict[DialAddress, bytes] = field(default_factory=dict)  # unexpected sites, by address
 
     @property
     def dialing(self) -> bool:
@@ -114,16 +119,16 @@ class Target:
             return True
         return False
 
-    def addresses(self) -> tuple[Address, ...]:
+    def addresses(self) -> tuple[DialAddress, ...]:
         """Return the addresses to dial. Previously successful ones come first, but leave room for announced ones."""
         half = ADDRESSES_PER_SITE // 2
         ordered = (*self.worked[:half], *self.fixed[:half], *self.seen, *self.worked[half:], *self.fixed[half:])
         return tuple(dict.fromkeys(ordered))[:ADDRESSES_PER_SITE]
 
-    def passed_over(self) -> tuple[tuple[Address, bytes], ...]:
+    def passed_over(self) -> tuple[tuple[DialAddress, bytes], ...]:
         """Return the current addresses at which a different site last answered, each with that site."""
         return tuple((address, self.elsewhere[address]) for address in self.addresses() if address in self.elsewhere)
 
-    def record_wrong_identity(self, address: Address, site: bytes) -> None:
+    def record_wrong_identity(self, address: DialAddress, site: bytes) -> None:
         """Record that a different site answered at an address, and drop entries for addresses no longer dialed."""
         self.elsewhere = {**dict(self.passed_over()), address: site}

@@ -9,8 +9,7 @@ from functools import partial
 
 from meshnode.errors import CloseCode, MeshError, TransportError
 from meshnode.features.discovery.dial_plan import DialPlan
-from meshnode.features.discovery.dial_state import Attempt
-from meshnode.net.host.addresses import Address
+from meshnode.features.discovery.dial_state import Attempt, DialAddress
 from meshnode.net.quic.happy_eyeballs import STAGGER_S
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
@@ -21,7 +20,7 @@ logger = logging.getLogger("meshnode.net")
 # Dials one address and returns the peer's site once the link is live, or raises TransportError. It calls its third
 # argument as soon as the peer is authenticated, because resolving a duplicate link can take longer (profile §7.5). It
 # must be safe to cancel.
-Dial = Callable[[Address, bytes | None, Callable[[], None]], Awaitable[bytes]]
+Dial = Callable[[DialAddress, bytes | None, Callable[[], None]], Awaitable[bytes]]
 
 
 class Dialer:
@@ -33,7 +32,7 @@ class Dialer:
         dial: Dial,
         *,
         now: Callable[[], float],
-        on_worked: Callable[[bytes, Address], None],
+        on_worked: Callable[[bytes, DialAddress], None],
         on_failed: Callable[[Attempt, str], None],
         stagger_s: float = STAGGER_S,
     ) -> None:
@@ -71,14 +70,14 @@ class Dialer:
         finally:
             self.wake()
 
-    async def _race(self, attempt: Attempt) -> tuple[Address, bytes]:
+    async def _race(self, attempt: Attempt) -> tuple[DialAddress, bytes]:
         """Dial the addresses with staggered starts and return the first that succeeds.
 
         No further address is started while an authenticated one is pending, since it would only add a duplicate link.
         """
         waiting = list(attempt.addresses)
-        running: dict[asyncio.Task[bytes], Address] = {}
-        proven: set[Address] = set()
+        running: dict[asyncio.Task[bytes], DialAddress] = {}
+        proven: set[DialAddress] = set()
         errors: list[TransportError] = []
         try:
             while waiting or running:
@@ -99,7 +98,7 @@ class Dialer:
             await cancel_and_wait(*running)
         raise _most_informative(errors)
 
-    def _attribute_error(self, attempt: Attempt, address: Address, error: TransportError) -> TransportError:
+    def _attribute_error(self, attempt: Attempt, address: DialAddress, error: TransportError) -> TransportError:
         """Drop the close code if a different site answered, so that it does not prolong the target's backoff."""
         if attempt.expect_site is None or error.site in (None, attempt.expect_site):
             return error
@@ -107,14 +106,14 @@ class Dialer:
         return TransportError(str(error), None, error.site)
 
 
-def _as_transport(address: Address, error: BaseException) -> TransportError:
+def _as_transport(address: DialAddress, error: BaseException) -> TransportError:
     if isinstance(error, TransportError):  # the endpoint may already have added the address
-        where = "" if str(error).startswith(f"{address.text()}: ") else f"{address.text()}: "
+        where = "" if str(error).startswith(f"{address.label}: ") else f"{address.label}: "
         return TransportError(f"{where}{error}", error.code, error.site, ours=error.ours)
     if isinstance(error, (MeshError, OSError)):
-        return TransportError(f"{address.text()}: {error}")
-    log_event(logger, logging.ERROR, LogEvent.FAULT, trace=error, work=f"dialing {address.text()}")
-    return TransportError(f"{address.text()}: internal error ({type(error).__name__})")
+        return TransportError(f"{address.label}: {error}")
+    log_event(logger, logging.ERROR, LogEvent.FAULT, trace=error, work=f"dialing {address.label}")
+    return TransportError(f"{address.label}: internal error ({type(error).__name__})")
 
 
 def _most_informative(errors: list[TransportError]) -> TransportError:

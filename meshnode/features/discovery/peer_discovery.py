@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
 from meshnode.errors import CloseCode, TransportError
-from meshnode.features.discovery.dial_plan import DialPlan
-from meshnode.features.discovery.dial_state import Attempt
-from meshnode.features.discovery.dialer import Dial, Dialer
+from meshnode.features.discovery.dial_plans import DialPlans
+from meshnode.features.discovery.dial_state import Attempt, DialAddress
+from meshnode.features.discovery.dialer import Dial
 from meshnode.features.discovery.liveness_probe import LivenessProber, announces_new_path
 from meshnode.features.discovery.snapshot import MDNS_OFF, OFF, DiscoverySnapshot, snapshot_discovery, state_of
 from meshnode.home.config import Config, wifi_policy_of
@@ -36,7 +35,8 @@ from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import DISCOVERY_NOTICE, Discovery
 from meshnode.net.mdns.responder import Service
-from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.interface import Route
+from meshnode.net.transports import Transports
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.tasks import cancel_and_wait
 
@@ -44,7 +44,7 @@ OnNotice = Callable[[str, bytes | None, str], None]
 
 
 class PeerDiscovery:
-    """Connects mDNS, the dialer and liveness probes to one dial plan. An announcement never grants access."""
+    """Connects mDNS, the dialer and liveness probes to the dial plans. An announcement never grants access."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class PeerDiscovery:
         *,
         key_of: Callable[[bytes], bytes | None],
         dial: Dial,
-        on_worked: Callable[[bytes, Address], None],
+        on_worked: Callable[[bytes, DialAddress], None],
         on_failed: Callable[[Attempt, str], None],
         on_notice: OnNotice,
         on_over: Callable[[str], None] = lambda _kind: None,
@@ -64,27 +64,29 @@ class PeerDiscovery:
         self._boot = boot
         self._key_of = key_of
         self._on_notice, self._on_over = on_notice, on_over
-        self._plan = DialPlan(settings.key.site, random.random, max_links=settings.config.max_links)
-        self._dialer = Dialer(self._plan, dial, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
+        self.plans = DialPlans(settings.key.site, settings.config, dial, on_worked=on_worked, on_failed=on_failed)
         self._tasks: list[asyncio.Task[None]] = []
-        self._endpoint: Endpoint
+        self._transports: Transports
         self._prober: LivenessProber
         self._discovery: Discovery | None = None
         self._service: Service | None = None
         self._guard = make_wifi_guard(settings.config)
         self._interfaces = InterfaceCache(lambda: select_interfaces(self._config), time.monotonic)
 
-    def start(self, endpoint: Endpoint, members: Iterable[bytes], remembered: Mapping[bytes, Iterable[str]]) -> None:
+    def start(
+        self, transports: Transports, members: Iterable[bytes], remembered: Mapping[bytes, Iterable[str]]
+    ) -> None:
         """Start dialing and monitoring links, and announce the endpoint's port if mDNS is enabled."""
-        self._endpoint = endpoint
-        self._prober = LivenessProber(endpoint.link_to, on_silent=self._silent, on_answer=self._plan.trusted)
+        self._transports = transports
+        self._prober = LivenessProber(
+            transports.link_to, on_silent=self.plans.mark_unresponsive, on_answer=self.plans.trusted
+        )
         self.members(members)
-        now = time.monotonic()
         for site, addresses in remembered.items():
-            self._plan.remembered(site, [parse_address(text) for text in addresses], now)
+            self.plans.remembered(site, addresses)
         self._set_static_peers()
         self._tasks = [
-            asyncio.create_task(self._dialer.run(), name="dialer"),
+            asyncio.create_task(self.plans.run(), name="dialer"),
             asyncio.create_task(self._watch(), name="network-watch"),
         ]
         self._discover()
@@ -112,13 +114,13 @@ class PeerDiscovery:
         if self._discovery is not None:
             self._discovery.refresh()
         await asyncio.sleep(seconds)
-        dialing, discovery = self._plan.reasons(time.monotonic()), self._discovery
+        dialing, discovery = self.plans.reasons(), self._discovery
         snapshot = (
             DiscoverySnapshot(OFF, self.selection, deaf=MDNS_OFF)
             if discovery is None
             else snapshot_discovery(discovery)
         )
-        return replace(snapshot, dialing=dialing, owners=self._plan.owners)
+        return replace(snapshot, dialing=dialing, owners=self.plans.quic.owners)
 
     def announce_nearby(self, port: int) -> None:
         """Announce the nearby pairing port, or withdraw it if `port` is 0 (profile §10.4)."""
@@ -133,9 +135,8 @@ class PeerDiscovery:
         self._interfaces.forget()
         self._guard.follow(wifi_policy_of(config))
         self._set_static_peers()
-        self._plan.allow(config.max_links)
-        self._endpoint.allow_links(config.max_links)
-        self._dialer.wake()
+        self.plans.allow(config.max_links)
+        self._transports.authenticator.links.allow(config.max_links)
         discovery = self._discovery
         if discovery is None:
             self._discover()
@@ -150,39 +151,36 @@ class PeerDiscovery:
 
     def members(self, sites: Iterable[bytes]) -> None:
         """Set the members that may be dialed."""
-        self._plan.members(sites, time.monotonic())
-        self._dialer.wake()
+        self.plans.members(sites)
         if self._discovery is not None:
             self._discovery.recheck()
 
-    def linked(self, site: bytes) -> None:
+    def linked(self, site: bytes, route: Route) -> None:
         """Record a live link to a site."""
-        self._plan.linked(site, time.monotonic())
+        self.plans.linked(site, route)
 
     def record_inbound_address(self, site: bytes, address: Address) -> None:
         """Remember the address from which a site connected."""
-        self._plan.record_inbound_address(site, address)
+        self.plans.quic.record_inbound_address(site, address)
 
     def again(self, site: bytes) -> None:
         """Redial a site without backoff."""
-        self._plan.again(site, time.monotonic())
-        self._dialer.wake()
+        self.plans.again(site)
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
         """Record that a site's last link ended. `ours` is True if this node closed it."""
-        self._plan.unlinked(site, time.monotonic(), code, why, ours=ours)
-        self._dialer.wake()
+        self.plans.unlinked(site, code, why, ours=ours)
         if self._discovery is not None:
             self._discovery.refresh()
 
     def _set_static_peers(self) -> None:
-        self._plan.static([parse_address(text) for text in self._config.peers], time.monotonic())
+        self.plans.quic.static([parse_address(text) for text in self._config.peers], time.monotonic())
 
     # --- discovery
 
     def _discover(self) -> None:
-        if self._config.mdns_enabled:
-            self._discovery = self._announce(self._endpoint.port)
+        if self._config.mdns_enabled and self._transports.quic is not None:
+            self._discovery = self._announce(self._transports.port)
             self._discovery.start()
         else:  # an earlier run may have left the notice
             self._on_over(DISCOVERY_NOTICE)
@@ -195,7 +193,7 @@ class PeerDiscovery:
             self._service,
             open_attestation=attestation_opener(mesh_id, self._key_of),
             on_sighting=self._seen,
-            on_gone=self._plan.gone,
+            on_gone=self.plans.quic.gone,
             on_notice=self._on_notice,
             on_network=self._network_changed,
             on_over=self._on_over,
@@ -207,9 +205,9 @@ class PeerDiscovery:
         if not sighting.verified:
             return
         addresses = [Address(host, sighting.port) for host in sighting.addresses]
-        self._plan.seen(sighting.site, sighting.boot, addresses, time.monotonic())
-        self._dialer.wake()
-        link = self._endpoint.link_to(sighting.site)
+        self.plans.quic.seen(sighting.site, sighting.boot, addresses, time.monotonic())
+        self.plans.wake()
+        link = self._transports.link_to(sighting.site)
         if link is not None and announces_new_path(link.boot, link.remote_address, sighting.boot, addresses):
             self._prober.ask(sighting.site)
 
@@ -244,7 +242,7 @@ class PeerDiscovery:
                     if self._discovery is not None:
                         self._discovery.refresh()
                 before = after
-                for link in self._endpoint.links():
+                for link in self._transports.links():
                     if link.unanswered_s >= LINK_SILENT_S:  # the path may have failed beyond this machine
                         self._prober.ask(link.site)
         finally:
@@ -260,12 +258,7 @@ class PeerDiscovery:
 
     def _network_changed(self) -> None:
         """Probe all links and retry failed dials, since any route may have changed (profile §7.5)."""
-        self._endpoint.rerouted()
-        for link in self._endpoint.links():
+        self._transports.rerouted()
+        for link in self._transports.links():
             self._prober.ask(link.site)
-        self._plan.network_changed(time.monotonic())
-        self._dialer.wake()
-
-    def _silent(self, site: bytes) -> None:
-        self._plan.mark_unresponsive(site, time.monotonic())
-        self._dialer.wake()
+        self.plans.network_changed()

@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
-from meshnode.features.doctor import database, home, keys, mesh, network, ports, rows, software
+from meshnode.features.doctor import database, home, iroh, keys, mesh, network, ports, rows, software
 from meshnode.features.doctor.adopted import evaluate_adopted, probe_adopted
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, warned
@@ -52,6 +52,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check("interfaces", network.probe_interfaces, network.evaluate_interfaces, standalone=True),
     Check("port", ports.probe_port, ports.evaluate_port),
     Check("mdns", network.probe_mdns, network.evaluate_mdns, standalone=True),
+    Check("iroh", iroh.probe_iroh, iroh.evaluate_iroh),
     Check("clock", mesh.probe_clock, mesh.evaluate_clock),
     Check("links", mesh.probe_links, mesh.evaluate_links),
     Check("membership", mesh.probe_membership, mesh.evaluate_membership),

@@ -12,7 +12,7 @@ from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
-from meshnode.model.formatting import date_text, pluralize
+from meshnode.model.formatting import date_text, pluralize, transport_text
 
 FRESH_MS = 24 * 3_600_000  # older clock offsets are ignored
 
@@ -87,6 +87,7 @@ class Reachability:
     linked: bool
     why: str
     via: str = ""  # the member through which it reported that it is up to date
+    transport: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,12 +114,15 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
         others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
         return LinkFacts(False, members=tuple(others))
     found = await context.discovery()
+    transports = {peer.short: transport_text(peer.transport) for peer in status.peers}
     relays = {peer.short: peer.via for peer in status.peers if not peer.behind and not peer.ahead}
     return LinkFacts(
         True,
         status.online,
         tuple(
-            Reachability(f"{m.name} ({m.short})", m.linked, m.dial.why, relays.get(m.short, ""))
+            Reachability(
+                f"{m.name} ({m.short})", m.linked, m.dial.why, relays.get(m.short, ""), transports.get(m.short, "")
+            )
             for m in found.members
             if not m.retired
         ),
@@ -152,7 +156,9 @@ def evaluate_links(facts: LinkFacts) -> list[FindingView]:
         return passed("links", f"every member is connected or up to date through another: {format_list(names)}")
     if not facts.members and not findings:
         return passed("links", "no other members yet; add one with `meshnode invite`")
-    return or_passed("links", findings, f"connected to {len(facts.members)} of {pluralize(len(facts.members), 'peer')}")
+    summary = f"connected to {len(facts.members)} of {pluralize(len(facts.members), 'peer')}"
+    paths = format_list([f"{each.who} {each.transport}" for each in facts.members if each.transport])
+    return or_passed("links", findings, f"{summary}: {paths}" if paths else summary)
 
 
 @dataclass(frozen=True, slots=True)

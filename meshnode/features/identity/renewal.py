@@ -49,8 +49,8 @@ async def renew(
         raise UsageError("the invite is for another mesh: move this device there with `meshnode join --merge`")
     former = _read(home, meta.SITE)
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
-    joined, address = await pair(asked, key, home.config, called, timeout_s, tell)
-    _change_over(home, asked, joined, address)
+    joined, addresses = await pair(asked, key, home.config, called, timeout_s, tell)
+    _change_over(home, asked, joined, addresses)
     finish_renewal(home)
     file = database_of(home, key)
     with closing(file.writer()) as database:
@@ -86,7 +86,7 @@ def _read(home: Home, name: str) -> bytes:
         return meta.read_bytes(tx, name)
 
 
-def _change_over(home: Home, invite: Invite, joined: Joined, address: str) -> None:
+def _change_over(home: Home, invite: Invite, joined: Joined, addresses: tuple[str, ...]) -> None:
     from meshnode.features.adoption.sync import bindings  # not needed by `finish_renewal`, which every start runs
 
     file = database_of(home)
@@ -95,7 +95,8 @@ def _change_over(home: Home, invite: Invite, joined: Joined, address: str) -> No
         key = home.renewed_key()
         switch_site(context, key, invite.site, joined.records, secrets.token_bytes(INCARNATION_BYTES))
         with database.transaction() as tx:
-            peers.save_address(tx, invite.site, address, wall_ms())
+            for address in addresses:
+                peers.save_address(tx, invite.site, address, wall_ms())
             for adopted in adopted_files.read_all(tx):  # a scan moves its new ids into the new site's blocks
                 if not any(each.scan for each in bindings.read_bindings(tx, adopted.no).values()):
                     bindings.set_scan(tx, adopted.no, bindings.Scan.COMPARE)

@@ -153,8 +153,8 @@ async def _rejoin(home: Home, key: SiteKey, manifest: Manifest, text: str) -> Ma
     invite = parse_invite_untrusted(text)
     if manifest.mesh_id not in (b"", invite.mesh_id):
         raise UsageError("the invite is for another mesh: run `meshnode invite` on a member of this device's mesh")
-    joined, address = await pair(invite, key, home.config, home.config.name, _PAIRING_TIMEOUT_S, lambda _text: None)
-    addresses = [{"site": invite.site, "address": address, "last_ok_ms": wall_ms()}]
+    joined, found = await pair(invite, key, home.config, home.config.name, _PAIRING_TIMEOUT_S, lambda _text: None)
+    addresses = [{"site": invite.site, "address": address, "last_ok_ms": wall_ms()} for address in found]
     return replace(
         manifest,
         mesh_id=invite.mesh_id,

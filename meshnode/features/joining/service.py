@@ -59,8 +59,8 @@ class JoinService:
         check_not_expired(asked)
 
         async def handshake(key: SiteKey, config: Config, called: str) -> tuple[JoinedMesh, str]:
-            joined, address = await pair(asked, key, config, called, timeout_s, self._progress.tell)
-            return JoinedMesh(asked.mesh_id, asked.founder, asked.site, joined.records, address), joined.inviter_name
+            joined, addresses = await pair(asked, key, config, called, timeout_s, self._progress.tell)
+            return JoinedMesh(asked.mesh_id, asked.founder, asked.site, joined.records, addresses), joined.inviter_name
 
         return await self._join(handshake, name, timeout_s, merge=merge, leave_members=leave_members)
 
@@ -183,5 +183,5 @@ class JoinService:
         if not merge:
             raise UsageError(f"there is already a node in {home.path}, and it is a member of that mesh")
         assert context.key is not None
-        mesh, known = JoinedMesh(mesh_id, context.founder, inviter, (), ""), context.membership.by_site.get(inviter)
+        mesh, known = JoinedMesh(mesh_id, context.founder, inviter, (), ()), context.membership.by_site.get(inviter)
         return join_view(home, context.key, mesh, self._mesh.own_name, known.name if known else "")

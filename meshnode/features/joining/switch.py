@@ -28,7 +28,14 @@ _MESH_TABLES: Final = (
     *("log_counts", "log_sums", "log_rows", "log", "removed", "reclaims", "watermarks", "receipts", "repeats"),
     "changesets",
 )
-_MESH_KEYS: Final = ("indirect_before_*", "schema_filter_*", "sent_covering_*", "former_horizon_*", meta.REWOUND_AT)
+_MESH_KEYS: Final = (
+    "indirect_before_*",
+    "schema_filter_*",
+    "sent_covering_*",
+    "former_horizon_*",
+    "iroh_record_*",
+    meta.REWOUND_AT,
+)
 
 
 class Reporter(Protocol):

@@ -11,15 +11,17 @@ from dataclasses import dataclass, field
 from meshnode import limits
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256, derive_key
-from meshnode.errors import CodecError, InviteError
+from meshnode.errors import CodecError, InviteError, MalformedError
+from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
 
 PREFIX = "meshnode-invite:"
 VERSION = 1
+IROH_VERSION = 2  # adds the field `iroh`
 SECRET_BYTES = 16
 
 _CHECK_BYTES = 4
 _ADDRESS_BYTES = 300  # one "host:port": a DNS name has at most 253 bytes
-_TEXT_CHARS = 16 * limits.KIB  # limit for pasted text; the largest invite has under 9,000 characters
+_TEXT_CHARS = 16 * limits.KIB  # limit for pasted text; the largest invite has under 10,000 characters
 _FIELDS = frozenset({"v", "mesh", "site", "founder", "secret", "addrs", "expires"})
 _SIZES = {"mesh": 16, "site": 16, "founder": 32, "secret": SECRET_BYTES}
 _QUOTED_LINE = re.compile(r"(?<!\S)>+")  # the markers of a quoted reply, also where its lines were joined
@@ -37,6 +39,7 @@ class Invite:
     secret: bytes = field(repr=False)
     addrs: tuple[str, ...]
     expires_ms: int
+    iroh: IrohAddress | None = None
 
     def text(self) -> str:
         """Return the prefix followed by the CBOR and checksum in lowercase, unpadded base32."""
@@ -50,6 +53,7 @@ class Invite:
                 "addrs": list(self.addrs),
                 "expires": self.expires_ms,
             }
+            | ({} if self.iroh is None else {"v": IROH_VERSION, "iroh": self.iroh.text()})
         )
         checked = body + blake3_256(body)[:_CHECK_BYTES]
         return PREFIX + _base32(checked)
@@ -83,7 +87,7 @@ def parse_invite_untrusted(text: str) -> Invite:
         raise InviteError(f"this invite is damaged: {error}") from error
     if not isinstance(fields, dict) or type(fields.get("v")) is not int:
         raise InviteError("this invite is damaged: it has no version field")
-    if fields["v"] != VERSION:
+    if fields["v"] not in (VERSION, IROH_VERSION):
         raise InviteError("this invite was made by another version of meshnode: upgrade this device")
     return _invite_of(fields)
 
@@ -108,7 +112,7 @@ def _base32(data: bytes) -> str:
 
 def _invite_of(fields: dict[object, object]) -> Invite:
     damaged = InviteError("this invite is damaged: ask for a new one")
-    if fields.keys() != _FIELDS:
+    if fields.keys() != (_FIELDS if fields["v"] == VERSION else _FIELDS | {"iroh"}):
         raise damaged
     parts: dict[str, bytes] = {}
     for name, size in _SIZES.items():
@@ -123,4 +127,8 @@ def _invite_of(fields: dict[object, object]) -> Invite:
     if len(texts) != len(addrs):
         raise damaged
     kept = tuple(texts[: limits.ADDRESSES_PER_SITE])
-    return Invite(parts["mesh"], parts["site"], parts["founder"], parts["secret"], kept, expires)
+    try:
+        iroh = parse_iroh_address_untrusted(str(fields["iroh"])) if "iroh" in fields else None
+    except MalformedError as error:
+        raise damaged from error
+    return Invite(parts["mesh"], parts["site"], parts["founder"], parts["secret"], kept, expires, iroh)

@@ -6,36 +6,28 @@ import asyncio
 import os
 import platform
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from ipaddress import ip_address
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView
-from meshnode.errors import CloseCode, PairingError, TransportError, UnansweredError, UsageError
+from meshnode.errors import CloseCode, PairingError, UnansweredError, UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.features.pairing.invite_handshake import run_joiner
 from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, REFUSED, Joined
+from meshnode.features.pairing.inviter_search import InviterSearch
 from meshnode.features.pairing.proofs import PairingParties
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import JOINING, Home
-from meshnode.home.interfaces import make_wifi_guard, select_interfaces
+from meshnode.home.iroh_settings import require_extra
 from meshnode.home.lock import acquire_lock
-from meshnode.model.site import SiteKey, mesh_tag, short_text
-from meshnode.net.host.adapters import loopback_selection
-from meshnode.net.host.addresses import Address, parse_address, parse_host
-from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import DiscoveredSite
-from meshnode.net.mdns.discovery import Discovery
-from meshnode.net.quic.endpoint import ALPN_PAIRING, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
+from meshnode.model.site import SiteKey, short_text
+from meshnode.net.quic.endpoint import Link
+from meshnode.net.transport.interface import Route
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
+from meshnode.util.tasks import run_in_thread_shielded
 
-ROUND_S = 1.0  # interval between attempts on one address
 AGAIN_S = 0.5  # delay before retrying an undecided handshake
-DIAL_S = 4.0  # timeout per address
 
 ProgressCallback = Callable[[str], None]
 """Receives progress messages for the user during pairing."""
@@ -64,6 +56,7 @@ async def join(
     asked, called = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
     check_name(called)
     check_not_expired(asked)
+    require_extra(device.config)
     device.refuse_founded()
     device.prepare()
     with await acquire_lock(device.lock_path, "join"):
@@ -77,8 +70,8 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: P
     key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
     if key.site == invite.site:
         raise UsageError("this invite was created by this device: use it on the device that should join")
-    joined, address = await pair(invite, key, home.config, name, timeout_s, tell)
-    mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, address)
+    joined, addresses = await pair(invite, key, home.config, name, timeout_s, tell)
+    mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, addresses)
     await run_in_thread_shielded(lambda: initialize_joined_home(home, key, mesh, name))
     return join_view(home, key, mesh, name, joined.inviter_name)
 
@@ -96,20 +89,20 @@ async def pair(
     name: str,
     timeout_s: float,
     tell: ProgressCallback = lambda _text: None,
-) -> tuple[Joined, str]:
-    """Run the handshake, retrying while it is undecided. Return the result and the inviter's address."""
+) -> tuple[Joined, tuple[str, ...]]:
+    """Run the handshake, retrying while it is undecided. Return the result and the inviter's addresses."""
     require_enabled(config)
-    search, undecided = _Search(invite, config), ""
+    search, undecided = InviterSearch(invite, key, config), ""
     who = f"this device is {name!r}, site {short_text(key.site)}"
     asked = _Once(tell, f"waiting for the other device, which may require approval: {who}")
     clock = asyncio.get_running_loop().time
     deadline = clock() + timeout_s  # for finding the inviter; the handshake has its own timeout
-    async with dialing_endpoint(invite.mesh_id, key) as endpoint, search.discovery.running(enabled=config.mdns_enabled):
+    async with search.running():
         while True:
             try:
                 async with asyncio.timeout_at(deadline):
-                    link = await search.reach(endpoint)
-                return await _handshake(link, invite, key, name, asked), link.remote_address
+                    link = await search.reach()
+                return await _handshake(link, invite, key, name, asked), _addresses_to_keep(link, invite)
             except TimeoutError:
                 raise PairingError(undecided or search.unreachable()) from None
             except UnansweredError as error:
@@ -122,6 +115,12 @@ async def pair(
                     raise PairingError(DECLINED_MESSAGE) from error
                 raise
             await asyncio.sleep(AGAIN_S)
+
+
+def _addresses_to_keep(link: Link, invite: Invite) -> tuple[str, ...]:
+    """Return the inviter's addresses on both transports, because the device may move before it first syncs."""
+    quic = (link.remote_address,) if link.route is Route.LAN else invite.addrs
+    return quic if invite.iroh is None else (*quic, invite.iroh.text())
 
 
 def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callable[[], None]) -> Awaitable[Joined]:
@@ -142,89 +141,3 @@ class _Once:
         if not self.called:
             self.called = True
             self._tell(self._text)
-
-
-@asynccontextmanager
-async def dialing_endpoint(
-    mesh_id: bytes, key: SiteKey, config: EndpointConfig | None = None
-) -> AsyncIterator[Endpoint]:
-    """Open an endpoint that refuses all incoming connections."""
-    endpoint = await Endpoint.create(
-        "",
-        0,
-        identity=EndpointIdentity.create(mesh_id, key, wall_ms()),
-        admit=lambda _site, _key, _alpn: Admission.REFUSED,
-        on_link=lambda _link: None,
-        config=config,
-    )
-    try:
-        yield endpoint
-    finally:
-        await endpoint.close(CloseCode.DONE, "")
-
-
-class _Search:
-    """Finds the inviter by the invite's addresses and by mDNS (profile §10)."""
-
-    def __init__(self, invite: Invite, config: Config) -> None:
-        self._invite = invite
-        self._addresses = dict.fromkeys(parse_address(text) for text in invite.addrs)
-        self._failures: dict[Address, str] = {}
-        self._found = ChangeNotifier()
-        self.discovery = Discovery(
-            None,
-            open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
-            on_sighting=self._seen,
-            scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
-            guard=make_wifi_guard(config),
-        )
-
-    async def reach(self, endpoint: Endpoint) -> Link:
-        """Dial every address repeatedly, and return the first connection to the inviter."""
-        while True:
-            change = self._found.listen()
-            link = await self._race(endpoint, list(self._addresses))
-            if link is not None:
-                return link
-            await self._found.wait(change, ROUND_S)
-
-    async def _race(self, endpoint: Endpoint, addresses: list[Address]) -> Link | None:
-        tasks = [asyncio.ensure_future(self._try(endpoint, address)) for address in addresses]
-        try:
-            for finished in asyncio.as_completed(tasks):
-                link = await finished
-                if link is not None:
-                    return link
-            return None
-        finally:
-            await cancel_and_wait(*tasks)
-
-    async def _try(self, endpoint: Endpoint, address: Address) -> Link | None:
-        try:
-            return await endpoint.dial(
-                address.host, address.port, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
-            )
-        except TransportError as error:
-            if error.code in REFUSED and "another site" not in str(error):
-                raise PairingError(REFUSED[error.code]) from error  # a retry would not change the inviter's refusal
-            self._failures[address] = str(error)
-            return None
-
-    def _on_this_machine(self) -> bool:
-        """Return whether the invite has only loopback addresses, so that the network need not be searched."""
-        hosts = [parse_host(address.host) for address in self._addresses]
-        return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
-
-    def _seen(self, sighting: DiscoveredSite) -> None:
-        """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
-        if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
-            self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))
-            self._found.ring()
-
-    def unreachable(self) -> str:
-        """Return an error message with the outcome for each address."""
-        tried = "; ".join(self._failures.get(address, f"{address.text()}: no answer") for address in self._addresses)
-        return (
-            f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): is "
-            "`meshnode up` running there, on the same network?"
-        )

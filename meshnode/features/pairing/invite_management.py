@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, OpenInviteView
-from meshnode.errors import MembershipError, UsageError
+from meshnode.errors import EnvelopeError, MembershipError, UsageError
 from meshnode.features.pairing import approval, invite_store
 from meshnode.features.pairing.invite_store import StoredInvite
+from meshnode.home.config import Config
 from meshnode.limits import INVITE_TRIES
 from meshnode.model.formatting import quoted
+from meshnode.model.iroh_address import PUBLIC_RELAYS, IrohAddress, iroh_id
+from meshnode.model.iroh_record import open_iroh_record_untrusted
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_id_of, site_text
+from meshnode.store.delivery import iroh_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import INVITE_ID_BYTES
 
@@ -22,19 +28,34 @@ if TYPE_CHECKING:  # keeps read-only commands fast
 OPEN = "open"
 
 
-def open_invite(engine: Engine, addresses: Sequence[str], ttl_ms: int, *, confirm: bool) -> InviteView:
+def open_invite(
+    engine: Engine, addresses: Sequence[str], ttl_ms: int, *, confirm: bool, iroh: IrohAddress | None = None
+) -> InviteView:
     """Create an invite in a new transaction."""
     from meshnode.features.pairing.invite_validation import create_invite  # loads the engine
 
     with engine.context.transaction() as tx:
         invite = create_invite(engine.context, tx, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm)
     return InviteView(
-        invite=invite.text(),
+        invite=replace(invite, iroh=iroh).text(),
         expires_ms=invite.expires_ms,
         addresses=list(invite.addrs),
         id=invite.invite_id.hex(),
         confirm=confirm,
     )
+
+
+def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
+    """Return the iroh address of a node that is not online: the last one, or its id and first relay."""
+    from meshnode.engine.members.authority import own_key  # loads the engine
+
+    context = engine.context
+    record = context.transact(lambda tx: iroh_records.read(tx, context.site))
+    with suppress(EnvelopeError):
+        if address := open_iroh_record_untrusted(record, context.mesh_id, context.membership.key_of).address:
+            return address
+    relay = next((url for url in config.iroh_relays if url != PUBLIC_RELAYS), "")
+    return IrohAddress(iroh_id(own_key(context), context.mesh_id), relay)
 
 
 def founder_public_key(engine: Engine) -> bytes:

@@ -11,8 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView, NearbyDeviceView
-from meshnode.errors import PairingError, TransportError, UsageError
-from meshnode.features.pairing.invite_join import dialing_endpoint
+from meshnode.errors import CloseCode, PairingError, TransportError, UsageError
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import JOINING, Home
@@ -24,7 +23,7 @@ from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
-from meshnode.net.quic.endpoint import ALPN_NEARBY, Endpoint, Link
+from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
@@ -144,7 +143,7 @@ async def pair_as_guest(
     """Find the host and run the handshake. Return its mesh and its name."""
     require_enabled(config)
     addresses, expected = await _resolve(config, where, timeout_s)
-    async with dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
+    async with _dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))
         host, at = link.site, parse_address(link.remote_address)
         ends = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
@@ -186,3 +185,20 @@ def _view(sighting: DiscoveredSite) -> NearbyDeviceView:
         mesh_tag=sighting.tag.hex(),
         addresses=[Address(host, sighting.nearby).text() for host in sighting.addresses],
     )
+
+
+@asynccontextmanager
+async def _dialing_endpoint(mesh_id: bytes, key: SiteKey, config: EndpointConfig) -> AsyncIterator[Endpoint]:
+    """Open an endpoint that refuses all incoming connections."""
+    endpoint = await Endpoint.create(
+        "",
+        0,
+        identity=EndpointIdentity.create(mesh_id, key, wall_ms()),
+        admit=lambda _site, _key, _alpn: Admission.REFUSED,
+        on_link=lambda _link: None,
+        config=config,
+    )
+    try:
+        yield endpoint
+    finally:
+        await endpoint.close(CloseCode.DONE, "")

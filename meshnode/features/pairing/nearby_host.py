@@ -117,7 +117,7 @@ class PairingMode:
         if self._compared or self._endpoint is None:
             return False
         self._compared = True
-        self._endpoint.keep(link)
+        self._endpoint.authenticator.keep(link)
         return True
 
     async def _host(self, handshake: Coroutine[Any, Any, HostResult]) -> None:

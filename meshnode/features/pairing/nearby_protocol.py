@@ -113,7 +113,7 @@ class Welcome:
 
     def at(self, host: bytes, address: str) -> JoinedMesh:
         """Return the data needed to initialize the guest's home."""
-        return JoinedMesh(self.mesh_id, self.founder, host, self.records, address)
+        return JoinedMesh(self.mesh_id, self.founder, host, self.records, (address,))
 
 
 class Guest:

@@ -11,6 +11,8 @@ from meshnode.features.pairing import invite_management
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import require_enabled
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
+from meshnode.model.iroh_address import IrohAddress
+from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
@@ -30,13 +32,22 @@ class PairingService:
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
         self._runtime.check_open()
         require_enabled(self._mesh.config)
-        addresses = self._mesh.addresses()
+        addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
+        iroh = await self._iroh_address()
         view = await self._runtime.write(
-            lambda engine: invite_management.open_invite(engine, addresses, ttl_ms, confirm=confirm)
+            lambda engine: invite_management.open_invite(engine, addresses, ttl_ms, confirm=confirm, iroh=iroh)
         )
         if self._mesh.network is not None:
             self._mesh.network.invite_opened(view.expires_ms)
         return view
+
+    async def _iroh_address(self) -> IrohAddress | None:
+        config = self._mesh.config
+        if self._mesh.network is not None:
+            return await self._mesh.network.iroh_address()
+        if TRANSPORT_IROH in config.transports:
+            return await self._runtime.write(lambda engine: invite_management.stored_iroh_address(engine, config))
+        return None
 
     async def invited(
         self, invite_id: str, *, seen: str = invite_management.OPEN, timeout_s: float = 0.0
@@ -69,6 +80,8 @@ class PairingService:
 
         if not 0 < ttl_ms <= NEARBY_LONGEST_MS:
             raise UsageError(f"the pairing time must be positive and at most {NEARBY_LONGEST_MS // 60_000} minutes")
+        if TRANSPORT_QUIC not in self._mesh.config.transports:
+            raise UsageError('nearby pairing needs "quic" in the setting `transports`: use `meshnode invite` instead')
         founder = await self._runtime.storage.write(invite_management.founder_public_key)
         async with self._mesh.lock:
             await self.stop_nearby("pairing was opened again")

@@ -1,9 +1,8 @@
-"""A running node's network: the endpoint, peer discovery and one session driver per link (profile §7, §8, §10)."""
+"""A running node's network: its transports, peer discovery and one session driver per link (profile §7, §8, §10)."""
 
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import secrets
 import time
@@ -17,33 +16,32 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import incarnation, session_setup
 from meshnode.engine.delivery.policy import PolicyChange
 from meshnode.engine.members.membership import load_introduction
-from meshnode.errors import CloseCode, TransportError
+from meshnode.errors import CloseCode, MeshError, TransportError
 from meshnode.features.clock.monitor import ClockMonitor
-from meshnode.features.discovery.dial_state import Attempt
+from meshnode.features.discovery.dial_state import Attempt, DialAddress
+from meshnode.features.discovery.iroh_directory import IrohDirectory
 from meshnode.features.discovery.peer_discovery import PeerDiscovery
 from meshnode.features.progress.report_exchange import ReportExchange
 from meshnode.features.replication.handlers import ComparisonHandler, PairingHandler
 from meshnode.features.replication.history_recovery import HistoryRecovery
+from meshnode.features.replication.listeners import follow_address, listen, publish_address
 from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.retirement_notification import RetirementNotifier
 from meshnode.features.replication.session_driver import Hooks, SessionDriver, SessionEnd, live_peer_state
 from meshnode.home.config import Config
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
+from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text
 from meshnode.net.host.addresses import Address, parse_address
-from meshnode.net.quic.endpoint import (
-    ALPN_PAIRING,
-    ALPN_SYNC,
-    Admission,
-    Endpoint,
-    EndpointConfig,
-    EndpointIdentity,
-    Link,
-)
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.transport.config import ALPN_PAIRING, ALPN_SYNC, Admission, EndpointConfig
+from meshnode.net.transport.interface import Route
+from meshnode.net.transport.link import Link
+from meshnode.net.transports import Transports
 from meshnode.runtime.storage import Storage, wall_ms
-from meshnode.store.delivery import peers
+from meshnode.store.delivery import iroh_records, peers
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
@@ -51,11 +49,12 @@ from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
-from meshnode.wire.frames import FEATURES
+from meshnode.wire.frames import FEATURE_IROH, FEATURES
 from meshnode.wire.stream_state import PATH, CommitResult
 
 BOOT_BYTES = 8  # profile §8.2
 REPLACED_S = 10.0  # how long a new link waits for the jobs of the link that it replaces
+RELAY_WAIT_S = 3.0  # how long an invite waits for iroh to reach a relay
 _ITEM_HEAD = 8  # upper bound on the CBOR overhead per record, in bytes
 
 logger = logging.getLogger("meshnode.network")
@@ -86,6 +85,7 @@ class Network:
             self.comparisons.on_frame_untrusted,
             self._on_retirement_proof,
             self._reports.receive_untrusted,
+            lambda driver, frame: self._iroh_directory.receive_untrusted(driver, frame),
         )
         self._drivers: dict[Link, SessionDriver] = {}
         self._leaving: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
@@ -110,57 +110,59 @@ class Network:
             on_notice=self._notice,
             on_over=lambda kind: self._spawn(self._end_notice(kind)),
         )
-        self._endpoint: Endpoint
+        self._iroh_directory = IrohDirectory(settings, storage, self._finder.plans.set_iroh_address)
+        self._transports = Transports(
+            EndpointIdentity.create(settings.mesh_id, settings.key, wall_ms()),
+            EndpointConfig(live_links=settings.config.max_links, yields=True),
+            admit=self._admit,
+            on_link=self._linked,
+            on_notice=self._notice,
+            counts=storage.meter.endpoint,
+        )
 
     # --- lifecycle
 
     async def start(self) -> None:
         """Start listening, announcing and dialing. Raises TransportError, with nothing started, if binding fails."""
-        self._endpoint = await self._listen()
+        await self._iroh_directory.load()
+        await self._listen()
         self._met, addresses, self._pairing_until = await self._storage.read(
             lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
         )
         await self.membership_changed()
         self._spawn(self._reports.run())
-        self._finder.start(self._endpoint, self._members(), addresses)
+        self._spawn(self._iroh_directory.run())
+        self._finder.start(self._transports, self._members(), addresses)
         self._spawn(self._clock.run())
 
-    async def _listen(self) -> Endpoint:
-        """Bind the configured port, or any port if it is in use. Peers learn it from announcements and dials."""
-        port = self.settings.config.port
-        try:
-            endpoint = await self._create_endpoint(port)
-        except TransportError as error:
-            cause = error.__cause__
-            if self.settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
-                raise
-            await self.record_notice(PORT_TAKEN, None, f"{error}: listening on another port until the next start")
-            return await self._create_endpoint(0)
-        await self._end_notice(PORT_TAKEN)
-        return endpoint
+    async def _listen(self) -> None:
+        iroh_port = await self._storage.read(iroh_records.read_port)
+        taken = await listen(self._transports, self.settings, iroh_port)
+        await (self.record_notice(PORT_TAKEN, None, taken) if taken else self._end_notice(PORT_TAKEN))
+        iroh = self._transports.iroh
+        publish_address(iroh, self._iroh_directory)
+        if iroh is not None:
+            self._spawn(follow_address(iroh, self._iroh_directory))
+            if self._transports.quic is not None and iroh.port != iroh_port:
+                await self._storage.transact(lambda _context, tx: iroh_records.save_port(tx, iroh.port))
 
-    async def _create_endpoint(self, port: int) -> Endpoint:
-        listen = self.settings.config.listen
-        return await Endpoint.create(
-            "" if listen == "::" else listen,
-            port,
-            identity=EndpointIdentity.create(self.settings.mesh_id, self.settings.key, wall_ms()),
-            admit=self._admit,
-            on_link=self._linked,
-            on_notice=self._notice,
-            config=EndpointConfig(live_links=self.settings.config.max_links, yields=True),
-            counts=self._storage.meter.endpoint,
-        )
+    async def iroh_address(self) -> IrohAddress | None:
+        """Return this node's iroh address, waiting briefly for its relay, or None if iroh is not enabled."""
+        if self._transports.iroh is not None:
+            await self._transports.iroh.await_relay(RELAY_WAIT_S)
+        return publish_address(self._transports.iroh, self._iroh_directory)
 
     async def stop(self, code: CloseCode, reason: str) -> None:
         """Close all connections, release the port and wait for running jobs."""
         await self._reports.flush()
+        with suppress(MeshError):  # peers send their records again
+            await self._iroh_directory.flush()
         for driver in list(self._drivers.values()):
             driver.send_bye(code, reason)
         await self._finder.stop()
         await self.comparisons.stop()
         drivers = [*self._drivers.values(), *self._leaving]  # includes any that connected during the awaits
-        await self._endpoint.close(code, reason)
+        await self._transports.close(code, reason)
         await self._background.stop()
         for driver in drivers:
             await driver.stopped()
@@ -170,7 +172,12 @@ class Network:
     @property
     def port(self) -> int:
         """The UDP port."""
-        return self._endpoint.port
+        return self._transports.port
+
+    @property
+    def iroh_relay(self) -> str | None:
+        """The relay that iroh has chosen, an empty string if it has none, or None if iroh is not enabled."""
+        return None if self._transports.iroh is None else self._transports.iroh.address.relay
 
     @property
     def finder(self) -> PeerDiscovery:
@@ -180,7 +187,7 @@ class Network:
     @property
     def handshaking(self) -> int:
         """The number of connections from peers that are not yet admitted."""
-        return self._endpoint.authenticator.handshaking
+        return self._transports.authenticator.handshaking
 
     @property
     def heard(self) -> dict[bytes, PeerState]:
@@ -258,7 +265,8 @@ class Network:
         self._generation = self._storage.engine.context.generation
         shown = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         self._introduction = shown if sum(map(len, shown)) + _ITEM_HEAD * len(shown) < INTRODUCE_BYTES else ()
-        self._endpoint.recheck()
+        self._transports.authenticator.recheck()
+        self._iroh_directory.membership_changed()
         self._finder.members(self._members())
         await self.ask()
 
@@ -322,7 +330,7 @@ class Network:
         driver.publish(self.publishing)
         driver.linked(self._linked_to())  # must be set before the first frame is sent
         self._drivers[link] = driver
-        link.on_moved = partial(self._save_inbound_address, driver)
+        link.on_moved = partial(self._path_changed, driver)
         if link.live:
             driver.start()
 
@@ -338,7 +346,7 @@ class Network:
         """Wait for the jobs of replaced links, because two sessions on one stream would cause reconnects."""
         if driver.link.closed:
             return  # `_ended` has already run, so the peer must not be marked as connected
-        self._finder.linked(driver.peer)
+        self._finder.linked(driver.peer, driver.link.route)
         leaving = [other.stopped() for other in self._leaving if other.peer == driver.peer]
         if leaving:
             with suppress(TimeoutError):
@@ -350,11 +358,18 @@ class Network:
         self._spawn(self._clock.on_hello(greeted))
         self._met.add(driver.peer)
         self._unknown_to.discard(driver.peer)
-        if not driver.link.opened_by_us:
+        if not driver.link.opened_by_us and driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
         self._peer_states[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
         self._broadcast_links()
         self._reports.connected(driver)
+        if FEATURE_IROH in greeted.features:
+            self._iroh_directory.connected(driver)
+        self._moved(driver)
+
+    def _path_changed(self, driver: SessionDriver) -> None:
+        if driver.link.route is Route.LAN:
+            self._save_inbound_address(driver)
         self._moved(driver)
 
     def _save_inbound_address(self, driver: SessionDriver) -> None:
@@ -381,6 +396,7 @@ class Network:
         self._update_peer_state(driver)
         self.comparisons.ended(driver)
         self._reports.disconnected(driver)
+        self._iroh_directory.disconnected(driver)
         self._storage.meter.link_ends.add(ending.name, ending.by)
         self._drivers.pop(driver.link, None)
         self._leaving.add(driver)
@@ -471,14 +487,12 @@ class Network:
 
     # --- dialing
 
-    async def _dial(self, address: Address, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
-        if self.settings.may_dial is not None and not self.settings.may_dial(address):
+    async def _dial(self, address: DialAddress, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        if isinstance(address, Address) and self.settings.may_dial is not None and not self.settings.may_dial(address):
             raise TransportError(f"{address.text()} is on the other side of a partition")
-        log_event(logger, logging.DEBUG, LogEvent.DIALING, peer=short_text(expect_site or b""), address=address.text())
+        log_event(logger, logging.DEBUG, LogEvent.DIALING, peer=short_text(expect_site or b""), address=address.label)
         try:
-            link = await self._endpoint.dial(
-                address.host, address.port, alpn=ALPN_SYNC, expect_site=expect_site, on_proven=on_proven
-            )
+            link = await self._transports.dial(address, alpn=ALPN_SYNC, expect_site=expect_site, on_proven=on_proven)
         except TransportError as error:
             peer = error.site or expect_site
             if error.code is CloseCode.RETIRED and peer is not None and self._membership.retired(peer) is None:
@@ -486,7 +500,9 @@ class Network:
             raise
         return link.site
 
-    def _dial_worked(self, site: bytes, address: Address) -> None:
+    def _dial_worked(self, site: bytes, address: DialAddress) -> None:
+        if isinstance(address, IrohAddress):
+            return  # the directory stores these
         self._spawn(
             self._storage.transact(
                 lambda context, tx: peers.save_address(tx, site, address.text(), context.env.wall_ms()), site
@@ -495,7 +511,7 @@ class Network:
 
     def _dial_failed(self, attempt: Attempt, reason: str) -> None:
         site = attempt.expect_site
-        address = attempt.addresses[0].text() if attempt.addresses else ""
+        address = attempt.addresses[0].label if attempt.addresses else ""
         log_event(
             logger, logging.INFO, LogEvent.DIAL_FAILED, peer=short_text(site or b""), address=address, reason=reason
         )

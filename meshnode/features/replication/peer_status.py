@@ -33,6 +33,7 @@ class PeerState:
 
     linked: bool = False
     address: str | None = None
+    transport: str | None = None  # of the latest connection
     opened_by_us: bool | None = None
     note: str = ""
     told: Mapping[GroupName, PeerWatermark] = field(default_factory=dict)  # if empty, the stored watermarks apply
@@ -161,7 +162,8 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         role=member.role,
         retired=member.cutoff is not None,
         linked=heard.linked,
-        address=heard.address or (addresses[0] if addresses else None),
+        address=heard.address or next(iter(addresses), None),
+        transport=heard.transport if heard.linked else None,
         opened_by_us=heard.opened_by_us,
         software=row.software if row else "",
         last_seen_ms=mesh.now_ms if heard.linked else row.last_seen_ms if row else None,

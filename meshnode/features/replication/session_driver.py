@@ -39,6 +39,7 @@ from meshnode.sync.effects import (
     PeerBye,
     PeerCompares,
     PeerHello,
+    PeerIrohRecords,
     PeerProgress,
     PeerWatermarks,
     Resend,
@@ -48,7 +49,7 @@ from meshnode.sync.effects import (
 )
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.wire.frames import CompareFrame, Progress
+from meshnode.wire.frames import CompareFrame, IrohRecords, Progress
 from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupName, PeerWatermark
 
 NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
@@ -100,6 +101,7 @@ class Hooks:
     compared: Callable[[SessionDriver, CompareFrame], None]  # ProtocolError ends the link
     retired: Callable[[SessionDriver], None]  # the peer proved that this device is retired
     progress: Callable[[SessionDriver, Progress], None]  # ProtocolError ends the link
+    iroh_records: Callable[[SessionDriver, IrohRecords], None]
 
 
 class SessionDriver:
@@ -173,6 +175,10 @@ class SessionDriver:
     def progress(self, frame: Progress) -> None:
         """Send progress reports."""
         self._execute(self.session.progress(frame))
+
+    def iroh_records(self, frame: IrohRecords) -> None:
+        """Send iroh records."""
+        self._execute(self.session.iroh_records(frame))
 
     def publish(self, allowed: bool) -> None:
         """Allow or suspend sending events."""
@@ -248,6 +254,8 @@ class SessionDriver:
                     self._on_hello(effect)
                 case PeerCompares(frame) | PeerProgress(frame):
                     self._dispatch_untrusted(frame)
+                case PeerIrohRecords(frame):
+                    self._hooks.iroh_records(self, frame)
                 case Notice(kind, text):
                     self._queue_notice(kind, text)
                 case Commit():
@@ -497,6 +505,7 @@ def live_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
         before,
         linked=greeted and not driver.link.closed,
         address=driver.link.remote_address,
+        transport=driver.link.route.value,
         opened_by_us=driver.link.opened_by_us,
         note="",
         told=dict(driver.session.peer_watermarks),

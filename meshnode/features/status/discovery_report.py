@@ -193,7 +193,7 @@ def _dial(reason: DialReason, skip_reason: str, peer: PeerState) -> DialView:
         in_s=round(reason.in_s, 1) if waits else None,
         failures=reason.failures,
         error=reason.error,
-        addresses=tuple(address.text() for address in reason.addresses),
+        addresses=tuple(address.label for address in reason.addresses),
         passed_over=tuple(
             PassedOverView(address=address.text(), site=site_text(site), short=short_text(site))
             for address, site in reason.elsewhere
@@ -221,6 +221,8 @@ def _linked(reason: DialReason, peer: PeerState) -> str:
     if peer.address is None:
         return "connected"
     by = "" if peer.opened_by_us else " (incoming)"
+    if peer.transport not in (None, "lan"):
+        return f"connected over iroh, {peer.transport}, at {peer.address}{by}"
     others = (
         "" if peer.address in {address.text() for address in reason.addresses} else "; other addresses are not needed"
     )

@@ -54,6 +54,7 @@ class StatusService:
             publishing=network.publishing if network else settings.publishing,
             discovery=network.finder.state if network else "off",
             discovery_off=mdns_off_reason(config) if network else "",
+            iroh_relay=network.iroh_relay if network else None,
             skipped_interfaces=dict(network.finder.selection.skipped) if network else {},
             restart_required=list(config.pending),
         )

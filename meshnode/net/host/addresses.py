@@ -24,6 +24,11 @@ class Address:
     host: str
     port: int
 
+    @property
+    def label(self) -> str:
+        """The form for messages."""
+        return self.text()
+
     def text(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 

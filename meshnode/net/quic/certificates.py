@@ -12,13 +12,11 @@ from datetime import UTC, datetime
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from meshnode.codec.digest import blake3_256
-from meshnode.errors import BadSignatureError, CloseCode, EnvelopeError, TransportError
-from meshnode.limits import RECORD_BYTES
-from meshnode.model.record import open_binding_untrusted, seal_binding
+from meshnode.errors import TransportError
+from meshnode.model.record import TRANSPORT_QUIC, seal_binding
 from meshnode.model.site import SiteKey
+from meshnode.net.transport.binding import authenticate_binding_untrusted, refusal, spki_digest
 from meshnode.net.transport.interface import AuthenticatedPeer
 
 BINDING_OID = x509.ObjectIdentifier("2.25.288181926021832004010977585273114422337")
@@ -48,11 +46,6 @@ class EndpointIdentity:
         return cls(mesh_id, key, self_signed(tls_key, binding), spki, tls_key)
 
 
-def spki_digest(public_key: ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey) -> bytes:
-    """Return the public key digest used in a transport binding."""
-    return blake3_256(public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
-
-
 def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = None) -> x509.Certificate:
     """Return a self-signed certificate with the binding as a non-critical extension."""
     builder = (
@@ -73,21 +66,10 @@ def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = 
 def authenticate_untrusted(certificates: list[x509.Certificate], mesh_id: bytes) -> AuthenticatedPeer:
     """Return the site that presented `certificates`, or raise TransportError with code `not-authenticated`."""
     if len(certificates) != 1:
-        raise _refusal("no certificate" if not certificates else f"{len(certificates)} certificates instead of one")
+        raise refusal("no certificate" if not certificates else f"{len(certificates)} certificates instead of one")
     spki, binding = _read_untrusted(certificates[0])
-    if len(binding) > RECORD_BYTES:
-        raise _refusal(f"the transport binding is too large: {len(binding)} bytes")
-    try:
-        bound, site = open_binding_untrusted(binding, mesh_id)
-    except EnvelopeError as error:
-        if isinstance(error, BadSignatureError):  # the signature covers the mesh id
-            raise _refusal(
-                f"a device of another mesh answered, or the certificate is forged ({error.reason})"
-            ) from error
-        raise _refusal(f"the transport binding is damaged ({error.reason})") from error
-    if bound.spki != spki:
-        raise _refusal("transport binding made for another certificate")
-    return AuthenticatedPeer(site, bound.public_key, spki)
+    # The TLS key changes at each start, so it also serves as the instance id.
+    return authenticate_binding_untrusted(binding, mesh_id, TRANSPORT_QUIC, spki, instance=spki)
 
 
 def _read_untrusted(certificate: x509.Certificate) -> tuple[bytes, bytes]:
@@ -98,17 +80,13 @@ def _read_untrusted(certificate: x509.Certificate) -> tuple[bytes, bytes]:
         if not isinstance(public_key, ed25519.Ed25519PublicKey) and not (
             isinstance(public_key, ec.EllipticCurvePublicKey) and isinstance(public_key.curve, ec.SECP256R1)
         ):
-            raise _refusal("the TLS key is neither Ed25519 nor P-256")
+            raise refusal("the TLS key is neither Ed25519 nor P-256")
         if not isinstance(extension, x509.UnrecognizedExtension):
-            raise _refusal("certificate without a transport binding")
+            raise refusal("certificate without a transport binding")
         return spki_digest(public_key), extension.value
     except x509.ExtensionNotFound as error:
-        raise _refusal("certificate without a transport binding") from error
+        raise refusal("certificate without a transport binding") from error
     except TransportError:
         raise
     except Exception as error:
-        raise _refusal(f"the certificate cannot be read ({type(error).__name__})") from error
-
-
-def _refusal(reason: str) -> TransportError:
-    return TransportError(reason, CloseCode.NOT_AUTHENTICATED)
+        raise refusal(f"the certificate cannot be read ({type(error).__name__})") from error

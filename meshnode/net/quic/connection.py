@@ -7,7 +7,6 @@ events of all received datagrams and then transmits once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 from aioquic.quic import events
 
@@ -21,7 +20,8 @@ from meshnode.net.quic.protocols import Owner
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
 from meshnode.net.transport.closing import CloseInfo, close_code_of
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.interface import SideStream, Sink
+from meshnode.net.transport.deadline import Deadline
+from meshnode.net.transport.interface import Route, SideStream, Sink
 from meshnode.net.udp.datagram_socket import address_text, host_of
 from meshnode.net.udp.source_address import Address
 
@@ -38,6 +38,7 @@ class Connection:
     ) -> None:
         self.quic = quic
         self.opened_by_us = opened_by_us
+        self.route = Route.LAN
         self.address = address  # the peer's; it can change through migration (RFC 9000 §9)
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None
@@ -53,7 +54,7 @@ class Connection:
         self.begun = self._loop.time()
         self.keepalive = Keepalive(quic, self._wake, config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
-        self._deadline: asyncio.TimerHandle | None = None
+        self._deadline = Deadline()
         self._moves_from = 0.0  # earliest time to report another address change
         self._early_bytes = 0
         self._asked_for_ack = False
@@ -98,17 +99,15 @@ class Connection:
 
     def abandon_after(self, seconds: float, reason: str) -> None:
         """Abandon the connection unless it becomes usable within `seconds`."""
-        self._set_deadline(seconds, lambda: self.abandon(reason))
+        self._deadline.set(seconds, lambda: self.abandon(reason))
 
     def close_after(self, seconds: float, code: CloseCode, reason: str) -> None:
         """Close the connection after `seconds` unless `cancel_deadline` is called."""
-        self._set_deadline(seconds, lambda: self.close(code, reason))
+        self._deadline.set(seconds, lambda: self.close(code, reason))
 
     def cancel_deadline(self) -> None:
         """Cancel a pending `abandon_after` or `close_after`."""
-        if self._deadline is not None:
-            self._deadline.cancel()
-            self._deadline = None
+        self._deadline.cancel()
 
     def abandon(self, reason: str) -> None:
         """Drop the connection without sending anything, because the peer is unauthenticated or gone."""
@@ -179,7 +178,7 @@ class Connection:
         if self.opened_by_us and not self.quic.confirmed:
             # Wait for handshake confirmation. Before it, the peer would see only a generic application error.
             self._refusal = (code, reason)
-            self._set_deadline(_CONFIRM_S, self._close_refused)
+            self._deadline.set(_CONFIRM_S, self._close_refused)
         else:
             self._driver.transmit()
             self.quic.close(error_code=int(code), reason_phrase=reason)
@@ -344,7 +343,3 @@ class Connection:
     def _gone(self) -> None:
         self._driver.stop()
         self._owner.gone(self)
-
-    def _set_deadline(self, seconds: float, action: Callable[[], None]) -> None:
-        self.cancel_deadline()
-        self._deadline = self._loop.call_later(seconds, action)

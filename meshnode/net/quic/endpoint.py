@@ -36,9 +36,7 @@ from meshnode.net.transport.config import (
     OnNotice,
 )
 from meshnode.net.transport.counters import EndpointCounts
-from meshnode.net.transport.interface import AuthenticatedPeer
 from meshnode.net.transport.link import Link
-from meshnode.net.transport.notice_throttle import NoticeThrottle
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
@@ -61,21 +59,13 @@ logger = logging.getLogger("meshnode.net")
 
 
 class Endpoint:
-    """Create with `Endpoint.create`; `on_link` is called once per link, before its first byte is delivered."""
+    """Create with `create` or `listen`; `on_link` is called once per link, before its first byte is delivered."""
 
-    def __init__(
-        self,
-        identity: EndpointIdentity,
-        config: EndpointConfig,
-        *,
-        admit: Admit,
-        on_link: Callable[[Link], None],
-        on_notice: OnNotice,
-        counts: EndpointCounts | None = None,
-    ) -> None:
+    def __init__(self, identity: EndpointIdentity, authenticator: Authenticator) -> None:
         self.identity = identity
-        self.counts = counts or EndpointCounts()
-        self._config = config
+        self.authenticator = authenticator
+        self.counts = authenticator.counts
+        self._config = authenticator.config
         self._loop = asyncio.get_running_loop()
         self._by_id: dict[bytes, Connection] = {}
         self._connections: dict[Connection, None] = {}
@@ -84,11 +74,8 @@ class Endpoint:
         self._in_turn = False
         self._socket: DatagramSocket
         self._closed = False
-        self._notices = NoticeThrottle(on_notice, self._loop.time, config.notice_interval_s)
         self._resolver = HostResolver()
-        self._admission = HandshakeAdmission(self.send, self._loop.time, config.retry_from)
-        own = AuthenticatedPeer(identity.key.site, identity.key.public_key, identity.spki)
-        self.authenticator = Authenticator(own, config, self._notices, admit=admit, on_link=on_link, counts=self.counts)
+        self._admission = HandshakeAdmission(self.send, self._loop.time, self._config.retry_from)
         self._server_configuration = self._configuration(list(self._config.alpns), is_client=False)
 
     @classmethod
@@ -104,10 +91,22 @@ class Endpoint:
         config: EndpointConfig | None = None,
         counts: EndpointCounts | None = None,
     ) -> Endpoint:
-        """Bind and start listening. An empty `host` means all interfaces, and `port` 0 means any free port."""
-        endpoint = cls(
-            identity, config or EndpointConfig(), admit=admit, on_link=on_link, on_notice=on_notice, counts=counts
+        """Listen with an authenticator that no other transport shares."""
+        authenticator = Authenticator(
+            identity.key.site,
+            identity.spki,
+            config or EndpointConfig(),
+            admit=admit,
+            on_link=on_link,
+            on_notice=on_notice,
+            counts=counts,
         )
+        return await cls.listen(host, port, identity, authenticator)
+
+    @classmethod
+    async def listen(cls, host: str, port: int, identity: EndpointIdentity, authenticator: Authenticator) -> Endpoint:
+        """Bind and start listening. An empty `host` means all interfaces, and `port` 0 means any free port."""
+        endpoint = cls(identity, authenticator)
         try:
             sock = open_socket(host, port)
         except OSError as error:
@@ -130,23 +129,11 @@ class Endpoint:
         """Return the live link to a site, or None."""
         return self.authenticator.links.link_to(site)
 
-    def allow_links(self, most: int) -> None:
-        """Set the limit on live links, closing the most distant ones above it."""
-        self.authenticator.links.allow(most)
-
-    def keep(self, link: Link) -> None:
-        """Protect an interactive pairing link from eviction by new handshakes."""
-        self.authenticator.keep(link)
-
     def rerouted(self) -> None:
         """Reset source addresses and path state after the local addresses changed."""
         self._socket.rerouted()
         for connection in self._connections:
             connection.rerouted()
-
-    def recheck(self) -> None:
-        """Close the links of sites that are no longer active members."""
-        self.authenticator.recheck()
 
     async def dial(
         self,
@@ -214,7 +201,7 @@ class Endpoint:
         except TransportError as error:
             self.authenticator.unproven(connection, error)
         else:
-            self.authenticator.proven(connection, peer, alpn)
+            self.authenticator.proven(connection, peer, alpn, self.identity.spki)
 
     def confirmed(self, connection: Connection) -> None:
         self.authenticator.confirmed(connection)

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import short_text
 from meshnode.net.transport.closing import CloseInfo, describe_close
-from meshnode.net.transport.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig
+from meshnode.net.transport.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig, OnNotice
 from meshnode.net.transport.counters import EndpointCounts, outcome_of
 from meshnode.net.transport.interface import AuthenticatedPeer, Connection
 from meshnode.net.transport.link import Link
@@ -40,6 +40,7 @@ class _Proven:
     peer: AuthenticatedPeer
     alpn: str
     admission: Admission
+    own_spki: bytes
 
 
 class Authenticator:
@@ -47,25 +48,27 @@ class Authenticator:
 
     def __init__(
         self,
-        own: AuthenticatedPeer,
+        own_site: bytes,
+        instance: bytes,
         config: EndpointConfig,
-        notices: NoticeThrottle,
         *,
         admit: Admit,
         on_link: Callable[[Link], None],
-        counts: EndpointCounts,
+        on_notice: OnNotice,
+        counts: EndpointCounts | None = None,
     ) -> None:
-        self._counts = counts
-        self._own = own
-        self._config = config
-        self._notices = notices
+        self.counts = counts or EndpointCounts()
+        self.config = config
+        self.instance = instance
+        self._own_site = own_site
+        self._notices = NoticeThrottle(on_notice, asyncio.get_running_loop().time, config.notice_interval_s)
         self._admit = admit
         self._on_link = on_link
         self._unadmitted: dict[Connection, None] = {}
         self._dials: dict[Connection, _Dial] = {}
         self._proven: dict[Connection, _Proven] = {}
         self._links: dict[Connection, Link] = {}
-        self.links = LinkRegistry(own.site, config, notices, self._hand_over)
+        self.links = LinkRegistry(own_site, config, self._notices, self._hand_over)
 
     @property
     def handshaking(self) -> int:
@@ -77,7 +80,7 @@ class Authenticator:
 
         Only connections validated by a Retry count. Otherwise spoofed packets could lock the address's owner out.
         """
-        most = self._config.handshakes_per_address
+        most = self.config.handshakes_per_address
         return len(self._unadmitted) >= most and self._counts_by_host()[source] >= most
 
     def _counts_by_host(self) -> Counter[str]:
@@ -89,8 +92,8 @@ class Authenticator:
 
     def expect(self, connection: Connection) -> None:
         """Track an incoming handshake, dropping another one if the limit is reached."""
-        if len(self._unadmitted) >= self._config.handshakes:
-            self._notices.post("handshakes", "", f"more than {self._config.handshakes} concurrent handshakes")
+        if len(self._unadmitted) >= self.config.handshakes:
+            self._notices.post("handshakes", "", f"more than {self.config.handshakes} concurrent handshakes")
             by_host = self._counts_by_host()
             oldest = max(self._unadmitted, key=lambda pending: by_host[pending.source])
             if oldest.usable:
@@ -99,7 +102,7 @@ class Authenticator:
             else:
                 oldest.abandon("dropped for a newer handshake")
         self._unadmitted[connection] = None
-        connection.abandon_after(self._config.handshake_s, "the handshake took too long")
+        connection.abandon_after(self.config.handshake_s, "the handshake took too long")
 
     def expect_site(
         self, connection: Connection, site: bytes | None, on_proven: Callable[[], None] | None
@@ -113,12 +116,12 @@ class Authenticator:
         """Refuse a peer whose transport binding is missing or invalid."""
         self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
 
-    def proven(self, connection: Connection, peer: AuthenticatedPeer, alpn: str) -> None:
+    def proven(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:
         """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
         dial = self._dials.get(connection)
         if dial is not None and dial.expect_site not in (None, peer.site):
             self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "another site answers at that address")
-        elif peer.site == self._own.site:
+        elif peer.site == self._own_site:
             self._refuse_self(connection, peer)
         else:
             admission = self._classify(peer.site, peer.public_key, alpn, connection.opened_by_us)
@@ -127,9 +130,9 @@ class Authenticator:
             elif admission is Admission.REFUSED:
                 self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "refused")
             elif connection.opened_by_us:
-                self._proven[connection] = _Proven(peer, alpn, admission)
+                self._proven[connection] = _Proven(peer, alpn, admission, own_spki)
             else:
-                self._accept(connection, _Proven(peer, alpn, admission))
+                self._accept(connection, _Proven(peer, alpn, admission, own_spki))
 
     def confirmed(self, connection: Connection) -> None:
         """Create the link for an outgoing connection that the peer has accepted."""
@@ -167,7 +170,7 @@ class Authenticator:
                 )
             )
         if link is None:
-            self._counts.handshake(outcome_of(ending.code), opened_by_us=connection.opened_by_us)
+            self.counts.handshake(outcome_of(ending.code), opened_by_us=connection.opened_by_us)
         if link is not None:
             if not link.admitted and ending.local and ending.code is CloseCode.NOT_A_MEMBER:
                 self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is not a member")
@@ -190,14 +193,14 @@ class Authenticator:
         link = Link(
             connection,
             proven.peer,
-            own_spki=self._own.spki,
+            own_spki=proven.own_spki,
             alpn=proven.alpn,
             admitted=proven.alpn not in PAIRING_ALPNS and proven.admission is Admission.MEMBER,
             on_admitted=self._admitted,
             on_boot=self.links.boot_known,
         )
         self._links[connection] = link
-        self._counts.handshake("accepted", opened_by_us=connection.opened_by_us)
+        self.counts.handshake("accepted", opened_by_us=connection.opened_by_us)
         connection.use(link)
         dial = self._dials.get(connection)
         if dial is not None and dial.on_proven is not None:
@@ -205,15 +208,15 @@ class Authenticator:
         if link.admitted:
             self._admitted(link)
         elif link.alpn in PAIRING_ALPNS:
-            connection.close_after(self._config.pairing_s, CloseCode.NOT_AUTHENTICATED, "pairing timed out")
+            connection.close_after(self.config.pairing_s, CloseCode.NOT_AUTHENTICATED, "pairing timed out")
             self._hand_over(link)
         elif proven.admission is Admission.RETIRED:  # the node sends the retirement records before closing
-            connection.close_after(self._config.introduce_s, CloseCode.RETIRED, _RETIRED)
+            connection.close_after(self.config.introduce_s, CloseCode.RETIRED, _RETIRED)
             self._post_refused(connection, proven.peer, CloseCode.RETIRED, _RETIRED)
             self._hand_over(link)
         else:
             connection.close_after(
-                self._config.introduce_s,
+                self.config.introduce_s,
                 CloseCode.NOT_A_MEMBER,
                 "not a member, and no membership records were presented",
             )
@@ -240,7 +243,7 @@ class Authenticator:
 
     def _refuse_self(self, connection: Connection, peer: AuthenticatedPeer) -> None:
         """Refuse a peer with this node's site id: either this process or a twin (profile §8.8)."""
-        if peer.spki == self._own.spki:
+        if peer.instance == self.instance:
             connection.close(CloseCode.DUPLICATE, "this node dialed itself")
             self._fail(connection, CloseCode.DUPLICATE, "that address is this node itself", peer.site)
         else:

@@ -19,6 +19,7 @@ class CloseInfo:
     reason: str
     local: bool
     abandoned: bool = False  # the dialing peer gave up during the handshake
+    unreachable: bool = False  # no handshake could be completed
 
 
 TOO_MANY_PEERS = "too many peers"
@@ -30,6 +31,8 @@ def describe_close(ending: CloseInfo) -> str:
     """Describe to the user why a connection ended."""
     if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
         return FULL_HERE if ending.local else PEER_FULL
+    if ending.unreachable:
+        return ending.reason
     who = "closed by this node" if ending.local else "refused"
     code = "no reason given" if ending.code is None else ending.code.name.lower().replace("_", " ")
     return f"{who}: {ending.reason or code}"

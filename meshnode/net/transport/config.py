@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
 from meshnode import limits
@@ -56,3 +56,14 @@ class EndpointConfig:
     def idle_s(self) -> float:
         """QUIC's idle timeout. The first unanswered keep-alive restarts it, so the two add up to `silence_s`."""
         return self.silence_s - self.keep_alive_s
+
+
+@dataclass(frozen=True, slots=True)
+class IrohOptions:
+    """The identity and settings of an iroh endpoint."""
+
+    secret: bytes = field(repr=False)
+    relays: tuple[str, ...] = ()  # URLs, or PUBLIC_RELAYS
+    discovery: bool = False
+    listen: str = "::"
+    port: int = 0  # preferred; another is used if it is taken

@@ -7,10 +7,19 @@ as a `Link` or closes it. Nothing above the link depends on the transport.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Protocol
 
 from meshnode.errors import CloseCode
 from meshnode.net.transport.closing import CloseInfo
+
+
+class Route(StrEnum):
+    """How a connection reaches its peer."""
+
+    LAN = "lan"  # the QUIC endpoint
+    DIRECT = "direct"  # iroh, without a relay
+    RELAYED = "relayed"  # iroh, through a relay
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +28,8 @@ class AuthenticatedPeer:
 
     site: bytes
     public_key: bytes
-    spki: bytes
+    spki: bytes  # digest of its transport key
+    instance: bytes  # differs for each run of its network, and is the same on all transports
 
 
 class SideStream(Protocol):
@@ -74,6 +84,10 @@ class Connection(Protocol):
     usable: bool  # mutually authenticated
     address_proven: bool  # the peer can receive at `host`, so the address is not spoofed
     sink: Sink | None
+
+    @property
+    def route(self) -> Route:
+        """The current kind of path."""
 
     @property
     def remote_address(self) -> str:

@@ -16,7 +16,7 @@ from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import HELLO_BYTES, INTRODUCE_BYTES
 from meshnode.net.transport.closing import CloseInfo, closed_error
 from meshnode.net.transport.config import PAIRING_ALPNS
-from meshnode.net.transport.interface import AuthenticatedPeer, Connection, SideStream
+from meshnode.net.transport.interface import AuthenticatedPeer, Connection, Route, SideStream
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.frame_decoder import boot_in_untrusted
@@ -49,6 +49,7 @@ class Link:
         self.site = peer.site
         self.public_key = peer.public_key
         self.spki = peer.spki
+        self.instance = peer.instance
         self.own_spki = own_spki
         self.alpn = alpn
         self.admitted = admitted
@@ -87,8 +88,13 @@ class Link:
         return self.connection.opened_by_us
 
     @property
+    def route(self) -> Route:
+        """The current kind of path."""
+        return self.connection.route
+
+    @property
     def remote_address(self) -> str:
-        """The peer's address as `host:port`."""
+        """The peer's address as `host:port`, or the URL of its relay."""
         return self.connection.remote_address
 
     @property

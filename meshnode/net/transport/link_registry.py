@@ -19,7 +19,7 @@ from typing import Any
 from meshnode.errors import CloseCode
 from meshnode.net.transport.closing import TOO_MANY_PEERS, CloseInfo
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.interface import Connection
+from meshnode.net.transport.interface import Connection, Route
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.notice_throttle import NoticeThrottle
 from meshnode.net.transport.topology import excess_links, link_to_evict
@@ -103,6 +103,8 @@ class LinkRegistry:
             newer_opened_by_us=link.opened_by_us,
             overlapping=link.connection.begun < older.begun,
         )
+        if (older.route is Route.LAN) != (link.route is Route.LAN):  # the LAN is preferred (profile §7.7)
+            keep = Keep.NEWER if link.route is Route.LAN else Keep.OLDER_IF_ALIVE
         if keep is Keep.NEWER:
             self._replace(older, link)
             return
@@ -160,7 +162,7 @@ class LinkRegistry:
         """Resolve a duplicate. `keep` applies only if the older link is alive and is not a twin's (profile §7.5)."""
         loop, ping_s = asyncio.get_running_loop(), self._config.duplicate_ping_s
         due = loop.time() + ping_s
-        same_process = older.spki == newer.spki  # the TLS key changes at each start
+        same_process = older.instance == newer.instance
         if keep is Keep.NEWER_IF_ALIVE and same_process:
             alive = await newer.ping(ping_s)
             self._settle(newer if alive else older, older if alive else newer)

@@ -21,6 +21,7 @@ from meshnode.net.host.adapters import local_interfaces
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Selection
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
+from meshnode.net.transport.interface import Route
 
 OWN, PEER = site_key(1), site_key(2)
 OLD, NEW = Address("10.0.0.2", 4747), Address("10.0.0.3", 4747)
@@ -84,7 +85,7 @@ async def running(*, answers: bool) -> AsyncIterator[Rig]:
         port=4747, links=lambda: [rig.link], link_to=lambda site: rig.link, rerouted=rig.rerouted
     )
     rig.finder.start(endpoint, [PEER.site], {PEER.site: [OLD.text()]})
-    rig.finder.linked(PEER.site)
+    rig.finder.linked(PEER.site, Route.LAN)
     try:
         async with asyncio.timeout(LIMIT_S):
             yield rig

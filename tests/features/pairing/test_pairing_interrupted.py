@@ -274,7 +274,7 @@ class Answers:
 
     async def __call__(
         self, invite: Invite, key: SiteKey, _config: Config, name: str, *_: object
-    ) -> tuple[Joined, str]:
+    ) -> tuple[Joined, tuple[str, ...]]:
         device, told = self._device, proof(invite, key)
         answer = device.run(
             lambda tx: invite_validation.redeem_invite(device.context, tx, invite.invite_id, told, name)
@@ -285,7 +285,7 @@ class Answers:
         membership = verify_admission_untrusted(
             answer.records, MESH_ID, FOUNDER.public_key, key.site, device.time.now_ms
         )
-        return Joined(answer.records, membership, "nas"), "127.0.0.1:4747"
+        return Joined(answer.records, membership, "nas"), ("127.0.0.1:4747",)
 
 
 @pytest.mark.slow

@@ -110,7 +110,7 @@ async def test_sync_works_with_an_mtu_of_1280(tmp_path: Path, monkeypatch: pytes
             one, other = nodes
             for node in nodes:  # a virtual bridge lets a burst of segments past its MTU
                 assert node._network is not None
-                node._network._endpoint._socket._segmentation.sends = False
+                node._network._transports.quic._socket._segmentation.sends = False
             written: list[int] = []
             stack.push_async_callback(cancelled, asyncio.create_task(write_on(one, written, 0)))
             await until(one, partial(sized, one, 1452))
@@ -131,7 +131,7 @@ async def sized(node: Node, size: int) -> bool:
 
 def links(node: Node) -> list[Link]:
     assert node._network is not None
-    return node._network._endpoint.links()
+    return node._network._transports.links()
 
 
 async def shown(node: Node, address: str) -> bool:

@@ -52,7 +52,7 @@ async def test_sync_survives_5_percent_loss_and_50_ms_delay(tmp_path: Path) -> N
         acceptor,
         between,
     ):
-        links = [next(iter(node._network._endpoint.links())) for node in (dialer, acceptor)]  # type: ignore[union-attr]
+        links = [next(iter(node._network._transports.links())) for node in (dialer, acceptor)]  # type: ignore[union-attr]
         begun = time.monotonic()
         await acceptor.import_rows(TABLE, [note(number) for number in range(EVENTS)])
         for number in range(LIVE):
@@ -70,7 +70,7 @@ async def test_sync_survives_5_percent_loss_and_50_ms_delay(tmp_path: Path) -> N
 
 async def test_sync_recovers_quickly_from_nat_rebinding(tmp_path: Path) -> None:
     async with through_relay(tmp_path, Conditions(delay_s=0.005)) as (dialer, acceptor, between):
-        (link,) = acceptor._network._endpoint.links()  # type: ignore[union-attr]
+        (link,) = acceptor._network._transports.links()  # type: ignore[union-attr]
         assert link.remote_address == f"127.0.0.1:{between.back_port}"
         await between.rebind()
         begun = time.monotonic()

@@ -18,7 +18,8 @@ from support.quic import ALICE, BOB, CERTS, MESH, STRANGER, identity
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.record import seal_binding
-from meshnode.net.quic.certificates import BINDING_OID, authenticate_untrusted, self_signed, spki_digest
+from meshnode.net.quic.certificates import BINDING_OID, authenticate_untrusted, self_signed
+from meshnode.net.transport.binding import spki_digest
 
 ANOTHER_MESH = b"a different mesh"
 

@@ -56,6 +56,7 @@ async def dial(here: Station, there: Station) -> Link:
     return await here.endpoint.dial("127.0.0.1", there.endpoint.port)
 
 
+@pytest.mark.every_transport
 async def test_a_second_dial_replaces_the_first_link() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         first = await dial(alice, carol)
@@ -98,6 +99,7 @@ async def test_a_peer_sees_code_6_on_the_older_link() -> None:
 
 
 @pytest.mark.parametrize("first", ["small", "large"])
+@pytest.mark.every_transport
 async def test_crossed_links_one_after_the_other(first: str) -> None:
     async with station(SMALL) as small, station(LARGE) as large:
         earlier, later = (small, large) if first == "small" else (large, small)

@@ -14,6 +14,7 @@ from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.transport.closing import TOO_MANY_PEERS, CloseInfo, describe_close
 
 
+@pytest.mark.every_transport
 async def test_bytes_of_both_streams_arrive_in_order_in_both_directions() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -40,6 +41,7 @@ async def test_a_server_may_send_before_the_client_opens_the_control_stream() ->
         await alice.until(lambda: alice.of(link).control == b"hello from the server")
 
 
+@pytest.mark.every_transport
 async def test_queued_data_is_sent_before_the_close() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -108,6 +110,7 @@ async def test_a_large_transfer_does_not_grow_the_window() -> None:
         assert limit.value - limit.used <= window
 
 
+@pytest.mark.every_transport
 async def test_ping() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -131,6 +134,7 @@ async def test_a_silent_link_times_out() -> None:
         assert not carol.endpoint.links()
 
 
+@pytest.mark.every_transport
 async def test_keep_alive_holds_an_idle_link_open() -> None:
     async with (
         station(CAROL, keep_alive_s=0.1, silence_s=1.1) as carol,
@@ -195,6 +199,7 @@ async def test_dialing_names_and_addresses_that_do_not_exist() -> None:
             await here.endpoint.dial("::1", 4747)
 
 
+@pytest.mark.every_transport
 async def test_shutting_down_tells_every_peer() -> None:
     async with station(ALICE) as alice, station(BOB) as bob:
         async with station(CAROL) as carol:

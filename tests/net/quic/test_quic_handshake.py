@@ -45,6 +45,7 @@ async def still_listens(here: Station) -> None:
         await here.until(lambda: any(seen.link.site == BOB.site and seen.control == b"hello" for seen in here.links))
 
 
+@pytest.mark.every_transport
 async def test_members_authenticate_each_other() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port, expect_site=CAROL.site)
@@ -110,6 +111,7 @@ async def test_an_unknown_site_without_an_introduction_is_refused() -> None:
         await still_listens(here)
 
 
+@pytest.mark.every_transport
 async def test_a_dialer_learns_that_it_is_not_a_member() -> None:
     async with station(CAROL, members=(CAROL,)) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -168,9 +170,9 @@ async def test_a_retired_site_is_refused() -> None:
 async def test_retiring_a_site_closes_its_link() -> None:
     async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
         await here.until(lambda: bool(here.links))
-        here.endpoint.recheck()
+        here.endpoint.authenticator.recheck()
         here.retired.add(ALICE.site)
-        here.endpoint.recheck()
+        here.endpoint.authenticator.recheck()
         assert await peer.close_code() == CloseCode.RETIRED
 
 
@@ -228,6 +230,7 @@ async def test_pairing_is_refused_while_no_invite_is_open() -> None:
         assert not here.links
 
 
+@pytest.mark.every_transport
 async def test_pairing_links_have_one_stream_and_are_never_live() -> None:
     async with station(CAROL) as carol, station(STRANGER, members=()) as joiner:
         carol.pairing = True

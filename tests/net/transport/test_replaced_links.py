@@ -17,6 +17,7 @@ from support.virtual_time import run_virtually
 
 from meshnode.errors import CloseCode
 from meshnode.net.transport.config import EndpointConfig
+from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link_registry import LinkRegistry
 from meshnode.net.transport.notice_throttle import NoticeThrottle
 
@@ -54,7 +55,8 @@ class SimLink:
     def __init__(self, host: Host, path: Path, *, opened_by_us: bool, dialed_at: float, start: bytes) -> None:
         self.host, self.path = host, path
         self.site, self.opened_by_us = SITES[1 - host.number], opened_by_us
-        self.spki = self.boot = self.reported_boot = start
+        self.route = Route.LAN
+        self.instance = self.boot = self.reported_boot = start
         self.begun = now()
         self.live = self.closed = False
         self.asked_at: float | None = None

@@ -7,9 +7,13 @@ import random
 
 import pytest
 from support.quic import ALICE, PATIENCE_S, station
+from support.transport import TRANSPORT
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import MIB, PEER_STREAMS
+
+pytestmark = pytest.mark.every_transport
+SLOTS = {"quic": PEER_STREAMS, "iroh": 100}[TRANSPORT]
 
 
 @pytest.fixture(params=["dialer", "acceptor"])
@@ -98,9 +102,9 @@ async def test_slots_are_limited_and_reused(ends):
             stream.close()
 
     opening = asyncio.create_task(open_all())
-    await until(lambda: len(opened) >= PEER_STREAMS - 1)
+    await until(lambda: len(opened) >= SLOTS - 1)
     assert await ends[0].link.ping(PATIENCE_S)
-    assert len(opened) <= PEER_STREAMS
+    assert len(opened) <= SLOTS
     received = []
     for _ in range(total):
         stream = await ends[1].link.accept_stream()

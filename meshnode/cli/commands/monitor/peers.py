@@ -2,6 +2,8 @@
 
 `behind` counts the events here that a member has not acknowledged. `ahead` counts what it has reported but this node
 has not received. For a disconnected member, `via` names the member that relayed its signed progress report.
+
+`transport` is `lan` for the QUIC endpoint, and `direct` or `relayed` for iroh.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import argparse
 from meshnode.cli import connect
 from meshnode.cli.output import print_many, print_note
 
-_COLUMNS = ("short", "name", "role", "linked", "address", "behind", "ahead", "via", "note")
+_COLUMNS = ("short", "name", "role", "linked", "transport", "address", "behind", "ahead", "via", "note")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

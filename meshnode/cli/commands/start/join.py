@@ -19,6 +19,11 @@ from meshnode.cli.passphrase import add_protection_flags
 from meshnode.cli.prompts import ask
 from meshnode.errors import UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
+from meshnode.home.config import with_settings
+from meshnode.home.config_file import change_settings
+from meshnode.home.directory import Home
+from meshnode.home.iroh_settings import require_extra
+from meshnode.model.record import TRANSPORTS
 from meshnode.model.site import mesh_tag, short_text
 
 _INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
@@ -27,6 +32,13 @@ _INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("invite", metavar="INVITE", nargs="+", help="the invite, or `-` to read it from standard input")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    parser.add_argument("--iroh", action="store_true", help="enable iroh in a new home, to join from another network")
+    parser.add_argument(
+        "--iroh-relay",
+        action="append",
+        metavar="URL",
+        help="like --iroh, with this relay instead of iroh's public ones (repeatable)",
+    )
     add_join_flags(parser, "the inviter", 60)
 
 
@@ -38,6 +50,8 @@ def run(options: argparse.Namespace) -> int:
     if not options.yes and not _confirmed(invite, from_stdin):
         raise UsageError("not joined: confirm at the prompt or pass --yes")
     home = connect.resolve_home(options)
+    if options.iroh or options.iroh_relay:
+        _enable_iroh(home, options.iroh_relay)
     if home.founded:
         return merge_home(options, "join", lambda node, **choices: node.join(text, **choices))
     from meshnode.features.pairing.invite_join import join
@@ -77,6 +91,15 @@ def invite_text(options: argparse.Namespace) -> tuple[str, bool]:
     if sys.stdin.isatty():
         return input("Paste the invite, then press Enter: "), False
     return sys.stdin.read(_INVITE_CHARACTERS), True
+
+
+def _enable_iroh(home: Home, relays: list[str] | None) -> None:
+    if home.founded:
+        raise UsageError("--iroh applies only to a new home: use `meshnode config set transports` in this one")
+    values = {"transports": list(TRANSPORTS)} | ({"iroh_relays": relays} if relays else {})
+    require_extra(with_settings(home.config, values))
+    home.prepare()
+    home.config = change_settings(home.config_path, values).after.config
 
 
 def _confirmed(invite: Invite, from_stdin: bool) -> bool:

@@ -1,0 +1,142 @@
+"""One dial plan and dialer per transport, each with its own backoff (profile §7.7).
+
+The QUIC plan ignores iroh links, so it keeps looking for a LAN path. The iroh plan counts every link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+
+from meshnode.errors import CloseCode, MalformedError
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_state import Attempt, DialAddress, DialPolicy, DialReason, DialState
+from meshnode.features.discovery.dialer import Dial, Dialer
+from meshnode.home.config import Config
+from meshnode.model.iroh_address import PREFIX as IROH_PREFIX
+from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
+from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.net.host.addresses import Address, parse_address
+from meshnode.net.transport.interface import Route
+
+LAN_HEAD_START_S = 1.0  # lets a LAN path connect before iroh is tried
+
+
+class DialPlans:
+    """Passes changes to both plans. A transport that is not enabled is never dialed."""
+
+    def __init__(
+        self,
+        own_site: bytes,
+        config: Config,
+        dial: Dial,
+        *,
+        on_worked: Callable[[bytes, DialAddress], None],
+        on_failed: Callable[[Attempt, str], None],
+    ) -> None:
+        delay_s = LAN_HEAD_START_S if TRANSPORT_QUIC in config.transports else 0.0
+        self.quic = DialPlan(own_site, random.random, max_links=config.max_links)
+        self._iroh = DialPlan(own_site, random.random, DialPolicy(delay_s=delay_s), max_links=config.max_links)
+        plans = {TRANSPORT_QUIC: self.quic, TRANSPORT_IROH: self._iroh}
+        self._enabled = [plan for name, plan in plans.items() if name in config.transports]
+        self._dial = dial
+        self._members: set[bytes] = set()
+        self._iroh_addresses: dict[bytes, IrohAddress | None] = {}  # None if the site has stopped using iroh
+        self._dialers = [
+            Dialer(plan, self._dial_newest, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
+            for plan in self._enabled
+        ]
+
+    async def run(self) -> None:
+        """Dial until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            for dialer in self._dialers:
+                group.create_task(dialer.run())
+
+    def wake(self) -> None:
+        """Make the dialers check their plans again."""
+        for dialer in self._dialers:
+            dialer.wake()
+
+    def members(self, sites: Iterable[bytes]) -> None:
+        """Set the members that may be dialed."""
+        before, self._members = self._members, set(sites)
+        self._each(lambda plan, now: plan.members(self._members, now))
+        for site in (self._members - before) & self._iroh_addresses.keys():
+            self.set_iroh_address(site, self._iroh_addresses[site])
+
+    def remembered(self, site: bytes, texts: Iterable[str]) -> None:
+        """Set a site's stored addresses, newest first. An iroh address among them is from an invite."""
+        addresses = []
+        for text in texts:
+            if not text.startswith(IROH_PREFIX):
+                addresses.append(parse_address(text))
+            elif site not in self._iroh_addresses:
+                with suppress(MalformedError):
+                    self.set_iroh_address(site, parse_iroh_address_untrusted(text))
+        self.quic.remembered(site, addresses, time.monotonic())
+
+    def set_iroh_address(self, site: bytes, address: IrohAddress | None) -> None:
+        """Set or remove a member's iroh address, and dial it without backoff."""
+        self._iroh_addresses[site] = address
+        self._iroh.replace_addresses(site, [] if address is None else [IrohAddress(address.id)], time.monotonic())
+        self.wake()
+
+    def allow(self, max_links: int) -> None:
+        """Set the maximum number of links."""
+        self._each(lambda plan, _now: plan.allow(max_links))
+
+    def linked(self, site: bytes, route: Route) -> None:
+        """Record a live link."""
+        for plan in (self.quic, self._iroh) if route is Route.LAN else (self._iroh,):
+            plan.linked(site, time.monotonic())
+
+    def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
+        """Record that a site's last link ended."""
+        self._each(lambda plan, now: plan.unlinked(site, now, code, why, ours=ours))
+
+    def again(self, site: bytes) -> None:
+        """Redial a site without backoff."""
+        self._each(lambda plan, now: plan.again(site, now))
+
+    def mark_unresponsive(self, site: bytes) -> None:
+        """Redial a site whose link is silent."""
+        self._each(lambda plan, now: plan.mark_unresponsive(site, now))
+
+    def trusted(self, site: bytes) -> None:
+        """Record that a silent link answered again."""
+        self._each(lambda plan, _now: plan.trusted(site))
+
+    def network_changed(self) -> None:
+        """Reset every backoff."""
+        self._each(lambda plan, now: plan.network_changed(now))
+
+    def reasons(self) -> dict[bytes | Address, DialReason]:
+        """Explain the state of every target, combining both transports."""
+        reasons, *others = (plan.reasons(time.monotonic()) for plan in self._enabled)
+        for by_iroh in others:
+            reasons.update({name: _combined(reasons[name], reason) for name, reason in by_iroh.items()})
+        return reasons
+
+    def _each(self, change: Callable[[DialPlan, float], None]) -> None:
+        for plan in self._enabled:
+            change(plan, time.monotonic())
+        self.wake()
+
+    async def _dial_newest(self, address: DialAddress, site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        """Dial an address. The iroh plan holds only ids, because the hints change."""
+        if isinstance(address, IrohAddress) and site is not None:
+            address = self._iroh_addresses.get(site) or address
+        return await self._dial(address, site, on_proven)
+
+
+def _combined(quic: DialReason, iroh: DialReason) -> DialReason:
+    if quic.state is DialState.LINKED:
+        return quic
+    shown = iroh if iroh.state is DialState.LINKED or quic.state is DialState.NO_ADDRESS else quic
+    errors = dict.fromkeys(filter(None, (quic.error, iroh.error)))
+    return replace(shown, error="; ".join(errors), addresses=(*quic.addresses, *iroh.addresses))

@@ -1,0 +1,169 @@
+"""Keep the members' signed iroh addresses, and exchange them over every link (profile §22).
+
+Nodes that do not use iroh also store and forward them, so that two members need never have met.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import EnvelopeError, UnknownSignerError
+from meshnode.home.network_settings import NetworkSettings
+from meshnode.limits import IROH_RECORDS
+from meshnode.model.iroh_address import IrohAddress
+from meshnode.model.iroh_record import IrohRecord, open_iroh_record_untrusted, seal_iroh_record
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.delivery import iroh_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.wire.frames import IrohRecords
+
+_PAUSE_S = 0.25  # minimum interval between rounds, which limits the cost of a flood of records
+
+
+class PeerSession(Protocol):
+    """The part of a session driver that the directory uses."""
+
+    def iroh_records(self, frame: IrohRecords) -> None: ...
+
+
+@dataclass(slots=True)
+class _Peer:
+    has: dict[bytes, int] = field(default_factory=dict)  # site -> issue time of the record that it is known to have
+    unverified: list[bytes] = field(default_factory=list)  # new, or signed by a site that is not yet known here
+
+
+class IrohDirectory:
+    """Holds the newest record of each active member. `on_address` is called when another member's address changes."""
+
+    def __init__(
+        self, settings: NetworkSettings, storage: Storage, on_address: Callable[[bytes, IrohAddress | None], None]
+    ) -> None:
+        self._key, self._mesh_id = settings.key, settings.mesh_id
+        self._storage = storage
+        self._on_address = on_address
+        self._records: dict[bytes, IrohRecord] = {}
+        self._unsaved: set[bytes] = set()
+        self._peers: dict[PeerSession, _Peer] = {}
+        self._own: IrohAddress | None = None
+        self._due = asyncio.Event()
+
+    @property
+    def last_own_address(self) -> IrohAddress | None:
+        """This device's address as last published."""
+        record = self._records.get(self._key.site)
+        return None if record is None else record.address
+
+    async def load(self) -> None:
+        """Read the stored records. A damaged one is skipped, because peers send it again."""
+        for data in await self._storage.read(iroh_records.read_all):
+            with suppress(EnvelopeError):
+                self._accept(self._open_untrusted(data))
+        self._unsaved.clear()
+        self._own = self.last_own_address
+
+    def publish(self, address: IrohAddress | None) -> None:
+        """Set this device's address, or None if it does not use iroh."""
+        self._own = address
+        self._sign_own()
+
+    def connected(self, session: PeerSession) -> None:
+        """Add a connection that has agreed on the feature."""
+        self._peers[session] = _Peer()
+        self._send(session)
+
+    def disconnected(self, session: PeerSession) -> None:
+        """Remove a connection, keeping the records that it delivered."""
+        peer = self._peers.pop(session, None)
+        if peer is not None:
+            self._verify_untrusted(peer)
+
+    def receive_untrusted(self, session: PeerSession, frame: IrohRecords) -> None:
+        """Queue a peer's records for the next round."""
+        peer = self._peers.get(session)
+        if peer is not None:
+            peer.unverified = [*peer.unverified, *frame.records][-2 * IROH_RECORDS :]
+            self._due.set()
+
+    def membership_changed(self) -> None:
+        """Retry the records of unknown sites, and drop those of retired ones."""
+        self._due.set()
+
+    async def run(self) -> None:
+        """Verify, forward and store records until cancelled."""
+        while True:
+            await self._due.wait()
+            self._due.clear()
+            await self.flush()
+            await asyncio.sleep(_PAUSE_S)
+
+    async def flush(self) -> None:
+        """Run one round."""
+        for peer in self._peers.values():
+            self._verify_untrusted(peer)
+        self._sign_own()  # overrides a newer record from before a restore
+        for site in [site for site in self._records if self._key_of(site) is None and site != self._key.site]:
+            del self._records[site]
+            self._unsaved.add(site)
+        for session in list(self._peers):
+            self._send(session)
+        if self._unsaved:
+            changes = {site: self._data_of(site) for site in self._unsaved}
+            await self._storage.transact(partial(_save, changes))
+            self._unsaved -= {site for site, data in changes.items() if data == self._data_of(site)}
+
+    def _sign_own(self) -> None:
+        if self._own != self.last_own_address:
+            last = self._records.get(self._key.site)
+            issued = max(wall_ms(), 0 if last is None else last.issued + 1)
+            self._accept(seal_iroh_record(self._key, self._mesh_id, self._own, issued))
+            self._due.set()
+
+    def _data_of(self, site: bytes) -> bytes | None:
+        return self._records[site].data if site in self._records else None
+
+    def _verify_untrusted(self, peer: _Peer) -> None:
+        pending, peer.unverified = peer.unverified, []
+        verified = {record.data: record for record in self._records.values()} if pending else {}
+        for data in pending:
+            try:
+                record = verified.get(data) or self._open_untrusted(data)
+            except UnknownSignerError:  # its vouch may still be on the event stream
+                peer.unverified.append(data)
+            except EnvelopeError:
+                continue
+            else:
+                peer.has[record.site] = max(record.issued, peer.has.get(record.site, 0))
+                self._accept(record)
+
+    def _open_untrusted(self, data: bytes) -> IrohRecord:
+        return open_iroh_record_untrusted(data, self._mesh_id, self._key_of)
+
+    def _key_of(self, site: bytes) -> bytes | None:
+        membership = self._storage.engine.context.membership
+        return membership.key_of(site) if membership.retired(site) is None else None
+
+    def _accept(self, record: IrohRecord) -> None:
+        known = self._records.get(record.site)
+        if known is None or record.issued > known.issued:
+            self._records[record.site] = record
+            self._unsaved.add(record.site)
+            if record.site != self._key.site:
+                self._on_address(record.site, record.address)
+
+    def _send(self, session: PeerSession) -> None:
+        has = self._peers[session].has
+        news = [record for site, record in self._records.items() if record.issued > has.get(site, -1)]
+        has.update((record.site, record.issued) for record in news)
+        for start in range(0, len(news), IROH_RECORDS):
+            session.iroh_records(IrohRecords(tuple(record.data for record in news[start : start + IROH_RECORDS])))
+
+
+def _save(changes: dict[bytes, bytes | None], _context: Context, tx: Tx) -> None:
+    for site, data in changes.items():
+        iroh_records.save(tx, site, data)

@@ -1,0 +1,50 @@
+"""The check of the iroh transport (profile §7.7). It contacts no server."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from meshnode.api.views.doctor import FindingView
+from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.findings import failed, format_list, passed, warned
+from meshnode.home.iroh_settings import missing_extra
+from meshnode.model.record import TRANSPORT_IROH
+
+
+@dataclass(frozen=True, slots=True)
+class IrohFacts:
+    """The settings and state of iroh."""
+
+    enabled: bool
+    missing: str = ""  # why the extra cannot be loaded
+    relays: tuple[str, ...] = ()
+    discovery: bool = False
+    relay: str | None = None  # the relay that iroh has chosen; None if iroh is not running
+
+
+async def probe_iroh(context: DiagnosticContext) -> IrohFacts:
+    """Read the settings, and ask a running node for its relay."""
+    config = context.config
+    if TRANSPORT_IROH not in config.transports:
+        return IrohFacts(False)
+    relay = (await context.status()).iroh_relay if context.running else None
+    missing = await asyncio.to_thread(missing_extra, config) if relay is None else ""
+    return IrohFacts(True, missing, tuple(config.iroh_relays), config.iroh_discovery, relay)
+
+
+def evaluate_iroh(facts: IrohFacts) -> list[FindingView]:
+    """Report whether devices on other networks can reach this one."""
+    if not facts.enabled:
+        return passed("iroh", "off; this node contacts no outside server")
+    if facts.missing:
+        return [failed("iroh", facts.missing, 'install the extra, or remove "iroh" from `transports`')]
+    discovery = f"discovery is {'on' if facts.discovery else 'off'}"
+    if not facts.relays:
+        return passed("iroh", f"on without relays, so only direct paths work; {discovery}")
+    if facts.relay is None:
+        return passed("iroh", f"enabled but not running; relays: {format_list(facts.relays)}; {discovery}")
+    if not facts.relay:
+        found = f"no relay has answered ({format_list(facts.relays)}), so devices behind NAT cannot connect"
+        return [warned("iroh", found, "check the internet connection and the setting `iroh_relays`")]
+    return passed("iroh", f"on, with the relay {facts.relay}; {discovery}")

@@ -1,0 +1,128 @@
+"""Find the inviter and connect to it, over any enabled transport (profile §10.2)."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from ipaddress import ip_address
+
+from meshnode.errors import CloseCode, PairingError, TransportError
+from meshnode.features.discovery.dial_state import DialAddress
+from meshnode.features.pairing.invite_format import Invite
+from meshnode.features.pairing.invite_protocol import REFUSED
+from meshnode.home.config import Config
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
+from meshnode.home.iroh_settings import iroh_options
+from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.site import SiteKey, mesh_tag, short_text
+from meshnode.net.host.adapters import loopback_selection
+from meshnode.net.host.addresses import Address, parse_address, parse_host
+from meshnode.net.mdns.announcement import attestation_opener
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
+from meshnode.net.mdns.discovery import Discovery
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.transport.config import ALPN_PAIRING, Admission, EndpointConfig
+from meshnode.net.transport.link import Link
+from meshnode.net.transports import Transports
+from meshnode.runtime.bootstrap import SEED_BYTES
+from meshnode.runtime.storage import wall_ms
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import cancel_and_wait
+
+ROUND_S = 1.0  # interval between attempts on one address
+DIAL_S = 4.0  # timeout per address
+
+
+class InviterSearch:
+    """Finds the inviter by the invite's addresses and by mDNS (profile §10)."""
+
+    def __init__(self, invite: Invite, key: SiteKey, config: Config) -> None:
+        self._invite = invite
+        self._config = config
+        self._transports = Transports(
+            EndpointIdentity.create(invite.mesh_id, key, wall_ms()),
+            EndpointConfig(),
+            admit=lambda _site, _key, _alpn: Admission.REFUSED,
+            on_link=lambda _link: None,
+        )
+        self._uses_quic = TRANSPORT_QUIC in config.transports
+        self._uses_iroh = TRANSPORT_IROH in config.transports and invite.iroh is not None
+        self._addresses: dict[DialAddress, None] = {}
+        if self._uses_quic:
+            self._addresses.update(dict.fromkeys(parse_address(text) for text in invite.addrs))
+        if self._uses_iroh and invite.iroh is not None:
+            self._addresses[invite.iroh] = None
+        self._failures: dict[DialAddress, str] = {}
+        self._found = ChangeNotifier()
+        self._discovery = Discovery(
+            None,
+            open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
+            on_sighting=self._seen,
+            scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
+            guard=make_wifi_guard(config),
+        )
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Open the transports and browse mDNS. Incoming connections are refused."""
+        try:
+            if self._uses_quic:
+                await self._transports.listen_quic("", 0)
+            if self._uses_iroh:  # under a temporary id, so that no stale path to the device's own id remains
+                await self._transports.listen_iroh(iroh_options(self._config, secrets.token_bytes(SEED_BYTES)))
+            async with self._discovery.running(enabled=self._config.mdns_enabled and self._uses_quic):
+                yield
+        finally:
+            await self._transports.close(CloseCode.DONE, "")
+
+    async def reach(self) -> Link:
+        """Dial every address repeatedly, and return the first connection to the inviter."""
+        while True:
+            change = self._found.listen()
+            link = await self._race(list(self._addresses))
+            if link is not None:
+                return link
+            await self._found.wait(change, ROUND_S)
+
+    async def _race(self, addresses: list[DialAddress]) -> Link | None:
+        tasks = [asyncio.ensure_future(self._try(address)) for address in addresses]
+        try:
+            for finished in asyncio.as_completed(tasks):
+                link = await finished
+                if link is not None:
+                    return link
+            return None
+        finally:
+            await cancel_and_wait(*tasks)
+
+    async def _try(self, address: DialAddress) -> Link | None:
+        try:
+            return await self._transports.dial(
+                address, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
+            )
+        except TransportError as error:
+            if error.code in REFUSED and "another site" not in str(error):
+                raise PairingError(REFUSED[error.code]) from error  # a retry would not change the inviter's refusal
+            self._failures[address] = str(error)
+            return None
+
+    def _on_this_machine(self) -> bool:
+        """Return whether the invite has only loopback addresses, so that the network need not be searched."""
+        hosts = [parse_host(address.host) for address in self._addresses if isinstance(address, Address)]
+        return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
+
+    def _seen(self, sighting: DiscoveredSite) -> None:
+        """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
+        if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
+            self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))
+            self._found.ring()
+
+    def unreachable(self) -> str:
+        """Return an error message with the outcome for each address."""
+        tried = "; ".join(self._failures.get(address, f"{address.label}: no answer") for address in self._addresses)
+        hint = "is `meshnode up` running there" + ("?" if self._uses_iroh else ", on the same network?")
+        if self._invite.iroh is not None and not self._uses_iroh:
+            hint += " To join from another network, enable iroh with `meshnode join --iroh`"
+        return f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): {hint}"

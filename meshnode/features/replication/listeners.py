@@ -1,0 +1,67 @@
+"""Start a node's enabled transports, and keep its published iroh address current (profile §7)."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from meshnode.errors import TransportError
+from meshnode.features.discovery.iroh_directory import IrohDirectory
+from meshnode.home.iroh_settings import iroh_options
+from meshnode.home.network_settings import NetworkSettings
+from meshnode.model.iroh_address import IrohAddress, iroh_secret
+from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.net.transports import Transports
+
+if TYPE_CHECKING:
+    from meshnode.net.iroh.endpoint import IrohEndpoint
+
+ADDRESS_POLL_S = 1.0
+
+
+async def listen(transports: Transports, settings: NetworkSettings, iroh_port: int) -> str:
+    """Start the enabled transports, or raise with none started. Return a notice if the QUIC port was taken."""
+    config, notice = settings.config, ""
+    try:
+        if TRANSPORT_QUIC in config.transports:
+            notice = await _listen_quic(transports, settings)
+        if TRANSPORT_IROH in config.transports:
+            # Without relays, members can only dial the port that they last learned.
+            port = config.port if transports.quic is None else iroh_port
+            await transports.listen_iroh(iroh_options(config, iroh_secret(settings.key, settings.mesh_id), port))
+    except BaseException:
+        await transports.close()
+        raise
+    return notice
+
+
+def publish_address(endpoint: IrohEndpoint | None, directory: IrohDirectory) -> IrohAddress | None:
+    """Publish and return the endpoint's address. The last relay is kept while iroh has none, as when offline."""
+    address, last = None if endpoint is None else endpoint.address, directory.last_own_address
+    if endpoint is not None and address is not None and not address.relay:
+        address = replace(address, relay=endpoint.likely_relay("" if last is None else last.relay))
+    directory.publish(address)
+    return address
+
+
+async def follow_address(endpoint: IrohEndpoint, directory: IrohDirectory) -> None:
+    """Publish the endpoint's address whenever it changes, until cancelled."""
+    while True:
+        await asyncio.sleep(ADDRESS_POLL_S)
+        publish_address(endpoint, directory)
+
+
+async def _listen_quic(transports: Transports, settings: NetworkSettings) -> str:
+    """Bind the configured port, or any port if it is in use. Peers learn it from announcements and dials."""
+    host = "" if settings.config.listen == "::" else settings.config.listen
+    try:
+        await transports.listen_quic(host, settings.config.port)
+    except TransportError as error:
+        cause = error.__cause__
+        if settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
+            raise
+        await transports.listen_quic(host, 0)
+        return f"{error}: listening on another port until the next start"
+    return ""

@@ -1,0 +1,292 @@
+"""One iroh connection, as a `Connection` of the transport interface (profile §7.7)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+
+import iroh
+
+from meshnode.errors import CloseCode
+from meshnode.limits import LABEL_BYTES
+from meshnode.net.iroh.library import close_info_untrusted, describe, stream_error
+from meshnode.net.iroh.liveness import Liveness
+from meshnode.net.iroh.streams import CHUNK_BYTES, IrohSideStream, SendQueue
+from meshnode.net.transport.closing import CloseInfo, closed_error
+from meshnode.net.transport.config import EndpointConfig
+from meshnode.net.transport.deadline import Deadline
+from meshnode.net.transport.interface import Route, SideStream, Sink
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import cancel_and_wait
+
+_TICK_S = 1.0  # interval of liveness and path checks
+_FLUSH_S = 1.0  # how long a close waits for the peer to acknowledge queued data
+
+logger = logging.getLogger("meshnode.net")
+
+
+class IrohConnection:
+    """An incoming or outgoing connection, from the start of its handshake until iroh has closed it.
+
+    `greeting` is written to the control stream first. `on_ended` is called once, after the sink was notified.
+    """
+
+    def __init__(
+        self,
+        config: EndpointConfig,
+        remote_address: str,
+        *,
+        opened_by_us: bool,
+        greeting: bytes,
+        on_ended: Callable[[IrohConnection, CloseInfo], None],
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.opened_by_us = opened_by_us
+        self.begun = self._loop.time()
+        self.usable = self.address_proven = self.answered = False
+        self.sink: Sink | None = None
+        self.remote_address = self.host = self.source = remote_address
+        self.route = Route.RELAYED
+        self._config = config
+        self._on_ended = on_ended
+        self._raw: iroh.Connection | None = None
+        self._liveness: Liveness | None = None
+        self._deadline = Deadline()
+        self._control, self._events = SendQueue(self._progressed), SendQueue(self._progressed)
+        self._control.put(greeting)
+        self._control_stream: iroh.BiStream | None = None
+        self._side_streams: set[IrohSideStream] = set()
+        self._unconsumed = 0
+        self._peer_closed = False
+        self._changed = ChangeNotifier()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._readers: list[asyncio.Task[None]] = []
+        self._writers: list[asyncio.Task[None]] = []
+        self._ending: asyncio.Future[CloseInfo] = self._loop.create_future()
+
+    # --- Called by the endpoint.
+
+    async def run(self, handshake: Coroutine[None, None, None]) -> None:
+        """Run the handshake and then the connection, until it has ended and its tasks are gone."""
+        self._spawn(self._shake_hands(handshake))
+        try:
+            ending = await asyncio.shield(self._ending)
+            self._report(ending)
+            if ending.local and ending.code is not None and self._writers:
+                self._control.finish()
+                self._events.finish()
+                await asyncio.wait(self._writers, timeout=_FLUSH_S)  # iroh discards unacknowledged data on close
+        finally:
+            if self._raw is not None and self._ending.done():
+                ending = self._ending.result()
+                self._raw.close(int(ending.code or CloseCode.DONE), ending.reason.encode())
+            await cancel_and_wait(*self._tasks)
+            handshake.close()
+            # iroh keeps its socket while any handle exists, and a link may outlive the connection.
+            self._raw = self._liveness = self._control_stream = None
+            for stream in self._side_streams:
+                stream.drop_handles()
+            for holder in (self._side_streams, self._readers, self._writers):
+                holder.clear()
+
+    async def open_control(self, raw: iroh.Connection) -> iroh.RecvStream:
+        """Take over an encrypted connection. Return the control stream, which starts with the peer's greeting."""
+        self._raw, self.answered = raw, True
+        self._check_path()
+        self._spawn(self._await_peer_close(raw))
+        self._readers.append(self._spawn(self._read_events_untrusted(raw)))
+        stream = self._control_stream = await (raw.open_bi() if self.opened_by_us else raw.accept_bi())
+        self._spawn(self._accept_side_streams_untrusted(raw))
+        if self.opened_by_us:  # the acceptor greets only after it has accepted the dialer
+            self._writers.append(self._spawn(self._control.run(stream.send())))
+        return stream.recv()
+
+    # --- The `Connection` protocol.
+
+    @property
+    def closing(self) -> bool:
+        return self._ending.done()
+
+    @property
+    def control_unacknowledged(self) -> int:
+        return len(self._control.pending)
+
+    @property
+    def events_unacknowledged(self) -> int:
+        return len(self._events.pending)
+
+    @property
+    def unanswered_s(self) -> float:
+        return 0.0 if self._liveness is None else self._liveness.unanswered_s
+
+    def use(self, sink: Sink) -> None:
+        assert self._raw is not None
+        assert self._control_stream is not None
+        self.sink, self.usable = sink, True
+        self.cancel_deadline()
+        if not self.opened_by_us:
+            self._writers.append(self._spawn(self._control.run(self._control_stream.send())))
+        self._writers.append(self._spawn(self._events.run_lazily(self._raw.open_uni)))
+        self._readers.append(self._spawn(self._deliver_untrusted(self._control_stream.recv(), control=True)))
+        self._liveness = Liveness(self._raw, self._config)
+        self._spawn(self._liveness.run_untrusted())
+        self._spawn(self._watch(self._liveness))
+        self._changed.ring()
+
+    def send_control(self, data: bytes) -> None:
+        self._send(self._control, data)
+        if self.control_unacknowledged > self._config.control_bytes:
+            self.close(CloseCode.LIMIT, "too much unread data on the control stream")
+
+    def send_events(self, data: bytes) -> None:
+        self._send(self._events, data)
+
+    def consumed(self, size: int) -> None:
+        self._unconsumed -= size
+        self._changed.ring()
+
+    async def open_stream(self) -> SideStream:
+        if self._raw is None or self.closing:
+            raise closed_error(self._ending.result())
+        try:
+            stream = await self._raw.open_bi()
+        except iroh.IrohError as error:
+            raise stream_error(error) from None
+        if self.closing:
+            raise closed_error(self._ending.result())
+        return self._side_stream(stream)
+
+    async def ping(self, seconds: float) -> bool:
+        return self._liveness is not None and await self._liveness.ping(seconds)
+
+    def close(self, code: CloseCode, reason: str) -> None:
+        self._end(CloseInfo(code, reason.encode()[:LABEL_BYTES].decode(errors="ignore"), local=True))
+
+    def abandon(self, reason: str) -> None:
+        self._end(CloseInfo(None, reason, local=True))
+
+    def abandon_after(self, seconds: float, reason: str) -> None:
+        self._deadline.set(seconds, lambda: self.abandon(reason))
+
+    def close_after(self, seconds: float, code: CloseCode, reason: str) -> None:
+        self._deadline.set(seconds, lambda: self.close(code, reason))
+
+    def cancel_deadline(self) -> None:
+        self._deadline.cancel()
+
+    # --- Receiving.
+
+    async def _read_events_untrusted(self, raw: iroh.Connection) -> None:
+        stream = await raw.accept_uni()
+        self._spawn(self._refuse_further_event_streams(raw))
+        if await self._await_authentication():
+            await self._deliver_untrusted(stream, control=False)
+
+    async def _refuse_further_event_streams(self, raw: iroh.Connection) -> None:
+        await raw.accept_uni()
+        self.close(CloseCode.PROTOCOL_ERROR, "the peer opened a second event stream")
+
+    async def _accept_side_streams_untrusted(self, raw: iroh.Connection) -> None:
+        while True:
+            stream = await raw.accept_bi()
+            if await self._await_authentication() and self.sink is not None and not self.closing:
+                self.sink.stream_opened_untrusted(self._side_stream(stream))
+
+    async def _await_authentication(self) -> bool:
+        """Return whether a new stream may be read. Only an acceptor's streams can overtake its greeting."""
+        if not self.usable and not self.opened_by_us:
+            self.close(CloseCode.NOT_AUTHENTICATED, "stream data before the handshake")
+        while not (self.usable or self.closing or self._peer_closed):
+            await self._changed.listen().wait()
+        return self.usable
+
+    async def _deliver_untrusted(self, stream: iroh.RecvStream, *, control: bool) -> None:
+        while (data := await stream.read(CHUNK_BYTES)) and not self.closing:
+            self._unconsumed += len(data)
+            if self.sink is not None:
+                self.sink.received_untrusted(data if control else b"", b"" if control else data)
+            while self._unconsumed >= CHUNK_BYTES and not self._peer_closed:  # iroh's own window then fills up
+                await self._changed.listen().wait()
+
+    def _side_stream(self, raw: iroh.BiStream) -> IrohSideStream:
+        # iroh ends a dropped stream normally, so each is kept until it was closed or aborted.
+        stream = IrohSideStream(raw, self._spawn, self._side_streams.discard)
+        self._side_streams.add(stream)
+        return stream
+
+    # --- Sending and liveness.
+
+    def _send(self, queue: SendQueue, data: bytes) -> None:
+        if self._liveness is not None and not self.closing:
+            queue.put(data)
+            self._liveness.record_written()
+
+    def _progressed(self) -> None:
+        if self.sink is not None and not self.closing:
+            self.sink.progressed()
+
+    async def _watch(self, liveness: Liveness) -> None:
+        while liveness.tick():
+            await asyncio.sleep(_TICK_S)
+            if self._check_path() and self.sink is not None and not self.closing:
+                self.sink.moved()
+        self.abandon("the peer stopped answering")
+
+    def _check_path(self) -> bool:
+        """Read the path that iroh has selected. Return whether it changed."""
+        assert self._raw is not None
+        before = self.remote_address
+        for path in self._raw.paths():
+            if path.is_selected:
+                self.route, self.remote_address = Route.RELAYED if path.is_relay else Route.DIRECT, path.remote_addr
+        return self.remote_address != before
+
+    # --- Tasks and shutdown.
+
+    async def _shake_hands(self, handshake: Coroutine[None, None, None]) -> None:
+        try:
+            await handshake
+        except iroh.IrohError as error:
+            if self._raw is None or self._raw.close_reason() is None:  # otherwise the peer's reason is reported
+                self._end(CloseInfo(None, describe(error), local=self._raw is not None, unreachable=self._raw is None))
+
+    async def _await_peer_close(self, raw: iroh.Connection) -> None:
+        ending = close_info_untrusted(await raw.closed())
+        self._peer_closed = True
+        self._changed.ring()
+        await asyncio.wait(self._readers)  # data that arrived before the close is still readable
+        self._end(ending)
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = self._loop.create_task(self._guarded(work))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
+        return task
+
+    async def _guarded(self, work: Coroutine[None, None, None]) -> None:
+        """Run a task. An exception closes only this connection."""
+        try:
+            await work
+        except iroh.IrohError:
+            if self._raw is not None and self._raw.close_reason() is None:
+                self.close(CloseCode.PROTOCOL_ERROR, "a required stream was closed")
+        except Exception:
+            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"a connection of {self.remote_address}")
+            self.close(CloseCode.INTERNAL, "internal error")
+
+    def _end(self, ending: CloseInfo) -> None:
+        if not self._ending.done():
+            self._ending.set_result(ending)
+
+    def _report(self, ending: CloseInfo) -> None:
+        self.cancel_deadline()
+        if self._liveness is not None:
+            self._liveness.stop()
+        for stream in self._side_streams:
+            stream.ended(ending)
+        if self.sink is not None:
+            self.sink.ended(ending)
+        self._on_ended(self, ending)

@@ -1,0 +1,80 @@
+"""Detect a silent peer with pings in QUIC datagrams, because iroh does not expose acknowledgements (profile §7.7)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+import iroh
+
+from meshnode.net.transport.config import EndpointConfig
+from meshnode.util.notifier import ChangeNotifier
+
+_PING, _PONG = b"\x00", b"\x01"
+_NUMBER_BYTES = 8
+_RESEND_S = 0.25  # datagrams are not retransmitted
+
+
+class Liveness:
+    """Sends and answers pings on one connection."""
+
+    def __init__(self, raw: iroh.Connection, config: EndpointConfig) -> None:
+        self._raw = raw
+        self._config = config
+        self._now: Callable[[], float] = asyncio.get_running_loop().time
+        self._sent = self._answered = 0  # the highest ping numbers
+        self._heard_at = self._now()
+        self._asked_at: float | None = None  # time of the oldest unanswered ping
+        self._wrote = False
+        self._stopped = False
+        self._changed = ChangeNotifier()
+
+    @property
+    def unanswered_s(self) -> float:
+        """Seconds for which a ping has been unanswered."""
+        return 0.0 if self._asked_at is None else self._now() - self._asked_at
+
+    def record_written(self) -> None:
+        """Record that data was sent, so that the next `tick` checks the path."""
+        self._wrote = True
+
+    def tick(self) -> bool:
+        """Send a ping if one is due. Return False if the peer has been silent for too long."""
+        if self._wrote or self._asked_at is not None or self._now() - self._heard_at >= self._config.keep_alive_s:
+            self._wrote = False
+            self._send_ping()
+        return self.unanswered_s < self._config.idle_s
+
+    async def ping(self, seconds: float) -> bool:
+        """Return whether the peer answers within `seconds`."""
+        number, deadline = self._sent + 1, self._now() + seconds
+        while self._answered < number and not self._stopped and (left := deadline - self._now()) > 0:
+            self._send_ping()
+            await ChangeNotifier.wait(self._changed.listen(), min(left, _RESEND_S))
+        return self._answered >= number
+
+    async def run_untrusted(self) -> None:
+        """Answer pings and record answers until the connection ends. Other datagrams are ignored."""
+        while True:
+            datagram = await self._raw.read_datagram()
+            kind, number = datagram[:1], datagram[1 : 1 + _NUMBER_BYTES]
+            if kind == _PING:
+                self._send(_PONG + number)
+            elif kind == _PONG and self._answered < int.from_bytes(number) <= self._sent:
+                self._answered, self._heard_at, self._asked_at = int.from_bytes(number), self._now(), None
+                self._changed.ring()
+
+    def stop(self) -> None:
+        """Fail all pending pings."""
+        self._stopped = True
+        self._changed.ring()
+
+    def _send_ping(self) -> None:
+        self._sent += 1
+        self._asked_at = self._asked_at or self._now()
+        self._send(_PING + self._sent.to_bytes(_NUMBER_BYTES))
+
+    def _send(self, datagram: bytes) -> None:
+        with suppress(iroh.IrohError):  # the connection reports its own end
+            self._raw.send_datagram(datagram)

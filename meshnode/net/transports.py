@@ -1,0 +1,94 @@
+"""A node's enabled transports, which share one authenticator and so one link per member (profile §7)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from meshnode.errors import CloseCode, TransportError
+from meshnode.model.iroh_address import IrohAddress
+from meshnode.net.host.addresses import Address
+from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.transport.authentication import Authenticator
+from meshnode.net.transport.config import Admit, EndpointConfig, IrohOptions, OnNotice
+from meshnode.net.transport.counters import EndpointCounts
+from meshnode.net.transport.link import Link
+
+if TYPE_CHECKING:
+    from meshnode.net.iroh.endpoint import IrohEndpoint
+
+
+class Transports:
+    """Starts with no transport. Call `listen_quic`, `listen_iroh` or both."""
+
+    def __init__(
+        self,
+        identity: EndpointIdentity,
+        config: EndpointConfig,
+        *,
+        admit: Admit,
+        on_link: Callable[[Link], None],
+        on_notice: OnNotice = lambda _kind, _site, _text: None,
+        counts: EndpointCounts | None = None,
+    ) -> None:
+        self.authenticator = Authenticator(
+            identity.key.site, identity.spki, config, admit=admit, on_link=on_link, on_notice=on_notice, counts=counts
+        )
+        self.quic: Endpoint | None = None
+        self.iroh: IrohEndpoint | None = None
+        self._identity = identity
+
+    async def listen_quic(self, host: str, port: int) -> None:
+        """Start the QUIC endpoint. Raises TransportError."""
+        self.quic = await Endpoint.listen(host, port, self._identity, self.authenticator)
+
+    async def listen_iroh(self, options: IrohOptions) -> None:
+        """Start the iroh endpoint. Raises TransportError."""
+        from meshnode.net.iroh.endpoint import IrohEndpoint  # needs the extra
+
+        self.iroh = await IrohEndpoint.listen(options, self.authenticator, self._identity.mesh_id, self._identity.key)
+
+    @property
+    def port(self) -> int:
+        """The QUIC endpoint's UDP port, or iroh's if it is the only transport."""
+        endpoint = self.quic or self.iroh
+        return 0 if endpoint is None else endpoint.port
+
+    def links(self) -> list[Link]:
+        """Return the live links, one per site."""
+        return self.authenticator.links.live()
+
+    def link_to(self, site: bytes) -> Link | None:
+        """Return the live link to a site, or None."""
+        return self.authenticator.links.link_to(site)
+
+    def rerouted(self) -> None:
+        """Handle a change of local addresses. iroh detects it by itself."""
+        if self.quic is not None:
+            self.quic.rerouted()
+
+    async def dial(
+        self,
+        address: Address | IrohAddress,
+        *,
+        alpn: str,
+        expect_site: bytes | None,
+        timeout: float | None = None,  # noqa: ASYNC109 - applies to QUIC, where the addresses of one host share it
+        on_proven: Callable[[], None] | None = None,
+    ) -> Link:
+        """Connect over the address's transport. Raises TransportError, with the close code if there was one."""
+        if isinstance(address, IrohAddress) and self.iroh is not None:
+            return await self.iroh.dial(address, alpn=alpn, expect_site=expect_site, on_proven=on_proven)
+        if isinstance(address, Address) and self.quic is not None:
+            return await self.quic.dial(
+                address.host, address.port, alpn=alpn, expect_site=expect_site, timeout=timeout, on_proven=on_proven
+            )
+        raise TransportError(f"{address.label}: its transport is not in the setting `transports`")
+
+    async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
+        """Close every link with `code` and release the ports."""
+        self.authenticator.stop()
+        for endpoint in (self.quic, self.iroh):
+            if endpoint is not None:
+                await endpoint.close(code, reason)
