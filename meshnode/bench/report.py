@@ -31,6 +31,7 @@ _RATIOS: Final = {
     "fan_out_to_one": ("author's CPU, all peers to one", "≤ 2.5 with 8"),
     "memory_mb_per_peer": ("memory of each further idle peer, MB", "≤ 0.5"),
     "growth_last_to_first": ("catch-up, largest log to 10,000", "≥ 0.8 at 1 M"),
+    "iroh_to_quic": ("catch-up, direct iroh to QUIC", "≥ 0.7"),
 }
 """The label and target of each ratio."""
 
@@ -88,6 +89,9 @@ def _lines(figures: Figures) -> Iterator[Line]:
     for window in figures.growth:
         yield Line("growth", f"catch-up at {window.events:,} events", number(window.per_s), "events/s")
     yield from _of_catch_up(figures.growth_run, "growth")
+    if (rates := figures.iroh) is not None:
+        yield Line("iroh", "catch-up over the QUIC endpoint", number(rates.quic_per_s), "events/s")
+        yield Line("iroh", "catch-up over a direct iroh path", number(rates.iroh_per_s), "events/s")
     for name, value in ratios(figures).items():
         what, target = _RATIOS[name]
         yield Line("ratio", what, number(value), "", target and f"aim: {target}")

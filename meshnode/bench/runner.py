@@ -30,7 +30,7 @@ from meshnode.bench.write_rate import author
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
 from meshnode.home.iroh_settings import require_extra
-from meshnode.model.record import TRANSPORT_IROH
+from meshnode.model.transports import TRANSPORT_IROH
 from meshnode.runtime.storage import wall_ms
 
 F = TypeVar("F", bound=Figure)

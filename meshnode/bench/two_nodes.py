@@ -27,7 +27,7 @@ from meshnode.bench.results import CatchUp, Live, Start, Window, latency_summary
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
 from meshnode.home.config_file import change_settings
-from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.storage import wall_ms
 
 SAMPLE_S: Final = 0.01  # sampling interval during catch-up

@@ -12,10 +12,9 @@ import msgspec
 
 from meshnode.errors import ConfigError, MeshError, ProtocolError, UsageError
 from meshnode.limits import IROH_RELAYS, LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
-from meshnode.model.iroh_address import PUBLIC_RELAYS, is_relay_url
 from meshnode.model.policy import Policy
-from meshnode.model.record import TRANSPORT_QUIC, TRANSPORTS
 from meshnode.model.scope import Scope
+from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_QUIC, TRANSPORTS, is_relay_url
 from meshnode.net.host.wifi_policy import WifiPolicy
 
 PORT_MAX = 65535

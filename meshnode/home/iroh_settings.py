@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from meshnode.errors import ConfigError
 from meshnode.home.config import Config
-from meshnode.model.record import TRANSPORT_IROH
+from meshnode.model.transports import TRANSPORT_IROH
 
 if TYPE_CHECKING:
     from meshnode.net.transport.config import IrohOptions

@@ -11,15 +11,14 @@ from typing import Final
 from meshnode.codec import ed25519
 from meshnode.codec.digest import derive_key
 from meshnode.errors import MalformedError
-from meshnode.limits import IROH_DIRECT_ADDRESSES, RELAY_URL_CHARS
+from meshnode.limits import IROH_DIRECT_ADDRESSES
 from meshnode.model.site import SiteKey
+from meshnode.model.transports import is_relay_url
 
 PREFIX: Final = "iroh:"
-PUBLIC_RELAYS: Final = "public"  # in the setting `iroh_relays`, stands for iroh's own list
 
 _KEY_CONTEXT: Final = "meshnode 2026 iroh key v1"
 _ID: Final = re.compile(r"[0-9a-f]{64}")
-_RELAY: Final = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?(?:/[A-Za-z0-9._~/-]*)?")
 _SOCKET: Final = re.compile(r"(?:([0-9.]+)|\[([0-9a-f.]*:[0-9a-f:.]+)\]):([0-9]{1,5})")
 
 
@@ -58,12 +57,6 @@ def parse_iroh_address_untrusted(text: str) -> IrohAddress:
     return IrohAddress(bytes.fromhex(name), relay, tuple(hints))
 
 
-def is_relay_url(text: str) -> bool:
-    """Return whether the text is an HTTP or HTTPS URL without credentials or a query."""
-    found = _RELAY.fullmatch(text) if len(text) <= RELAY_URL_CHARS else None
-    return found is not None and (found[1] is None or _is_port(found[1]))
-
-
 def iroh_secret(key: SiteKey, mesh_id: bytes) -> bytes:
     """Derive a site's iroh secret key. It needs no storage, and its id reveals neither the site nor the mesh."""
     return derive_key(_KEY_CONTEXT, key.seed + mesh_id)
@@ -77,10 +70,6 @@ def iroh_id(key: SiteKey, mesh_id: bytes) -> bytes:
 def _is_socket(text: str) -> bool:
     found = _SOCKET.fullmatch(text)
     try:
-        return found is not None and _is_port(found[3]) and not ip_address(found[1] or found[2]).is_multicast
+        return found is not None and 0 < int(found[3]) < 2**16 and not ip_address(found[1] or found[2]).is_multicast
     except ValueError:
         return False
-
-
-def _is_port(digits: str) -> bool:
-    return 0 < int(digits) < 2**16

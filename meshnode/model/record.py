@@ -13,6 +13,7 @@ from meshnode.errors import CodecError, MalformedError, UsageError
 from meshnode.limits import LABEL_BYTES, RECORD_BYTES
 from meshnode.model.hlc import U64_MAX, Hlc
 from meshnode.model.site import SITE_BYTES, SiteKey, site_id_of
+from meshnode.model.transports import TRANSPORT_QUIC, TRANSPORTS
 
 VOUCH: Final = "sovm/ssp-vouch-v1"
 ROLE: Final = "sovm/ssp-role-v1"
@@ -28,9 +29,6 @@ READER: Final = "reader"
 ROLES: Final = frozenset({AUTHORITY, MEMBER, READER})
 
 BOOT_BYTES: Final = 8
-TRANSPORT_QUIC: Final = "quic"
-TRANSPORT_IROH: Final = "iroh"
-TRANSPORTS: Final = (TRANSPORT_QUIC, TRANSPORT_IROH)
 PORT_MAX: Final = 65535
 
 

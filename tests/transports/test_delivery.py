@@ -52,7 +52,7 @@ async def test_paired_nodes_sync_in_both_directions_and_after_going_offline(open
     await row_at(b, "from a")
 
 
-async def test_a_retired_member_is_told_and_can_neither_sync_nor_pair(open_node):
+async def test_a_retired_member_is_told_and_cannot_sync(open_node):
     a = await open_node("a")
     b = await open_node("b", a)
     await links_to(a, "b")

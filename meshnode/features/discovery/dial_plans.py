@@ -19,7 +19,7 @@ from meshnode.features.discovery.dialer import Dial, Dialer
 from meshnode.home.config import Config
 from meshnode.model.iroh_address import PREFIX as IROH_PREFIX
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
-from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.transport.interface import Route
 

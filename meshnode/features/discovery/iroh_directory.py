@@ -6,6 +6,7 @@ Nodes that do not use iroh also store and forward them, so that two members need
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ from functools import partial
 from typing import Protocol
 
 from meshnode.engine.core.context import Context
-from meshnode.errors import EnvelopeError, UnknownSignerError
+from meshnode.errors import EnvelopeError, MeshError, UnknownSignerError
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import IROH_RECORDS
 from meshnode.model.iroh_address import IrohAddress
@@ -21,9 +22,14 @@ from meshnode.model.iroh_record import IrohRecord, open_iroh_record_untrusted, s
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.delivery import iroh_records
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import IrohRecords
 
 _PAUSE_S = 0.25  # minimum interval between rounds, which limits the cost of a flood of records
+_RETRY_S = 10.0  # after the store failed
+_FLUSH_S = 1.0  # the longest that storing may delay shutdown
+
+logger = logging.getLogger("meshnode.network")
 
 
 class PeerSession(Protocol):
@@ -51,6 +57,7 @@ class IrohDirectory:
         self._unsaved: set[bytes] = set()
         self._peers: dict[PeerSession, _Peer] = {}
         self._own: IrohAddress | None = None
+        self._reissued = False
         self._due = asyncio.Event()
 
     @property
@@ -69,8 +76,9 @@ class IrohDirectory:
 
     def publish(self, address: IrohAddress | None) -> None:
         """Set this device's address, or None if it does not use iroh."""
-        self._own = address
-        self._sign_own()
+        if address != self._own:
+            self._own = address
+            self._sign_own()
 
     def connected(self, session: PeerSession) -> None:
         """Add a connection that has agreed on the feature."""
@@ -99,14 +107,27 @@ class IrohDirectory:
         while True:
             await self._due.wait()
             self._due.clear()
-            await self.flush()
+            try:
+                await self._round()
+            except MeshError as error:
+                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="iroh addresses", reason=str(error))
+                self._due.set()
+                await asyncio.sleep(_RETRY_S)
             await asyncio.sleep(_PAUSE_S)
 
     async def flush(self) -> None:
-        """Run one round."""
+        """Try to store the queued records before the node goes offline."""
+        with suppress(TimeoutError, MeshError):
+            async with asyncio.timeout(_FLUSH_S):
+                await self._round()
+
+    async def _round(self) -> None:
         for peer in self._peers.values():
             self._verify_untrusted(peer)
-        self._sign_own()  # overrides a newer record from before a restore
+        if self._own != self.last_own_address and not self._reissued:
+            # A peer had a newer record, as after a restore. Only once, or two copies of a device would never stop.
+            self._reissued = True
+            self._sign_own()
         for site in [site for site in self._records if self._key_of(site) is None and site != self._key.site]:
             del self._records[site]
             self._unsaved.add(site)
@@ -118,11 +139,10 @@ class IrohDirectory:
             self._unsaved -= {site for site, data in changes.items() if data == self._data_of(site)}
 
     def _sign_own(self) -> None:
-        if self._own != self.last_own_address:
-            last = self._records.get(self._key.site)
-            issued = max(wall_ms(), 0 if last is None else last.issued + 1)
-            self._accept(seal_iroh_record(self._key, self._mesh_id, self._own, issued))
-            self._due.set()
+        last = self._records.get(self._key.site)
+        issued = max(wall_ms(), 0 if last is None else last.issued + 1)
+        self._accept(seal_iroh_record(self._key, self._mesh_id, self._own, issued))
+        self._due.set()
 
     def _data_of(self, site: bytes) -> bytes | None:
         return self._records[site].data if site in self._records else None

@@ -9,7 +9,7 @@ from meshnode.api.views.doctor import FindingView
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, passed, warned
 from meshnode.home.iroh_settings import missing_extra
-from meshnode.model.record import TRANSPORT_IROH
+from meshnode.model.transports import TRANSPORT_IROH
 
 
 @dataclass(frozen=True, slots=True)

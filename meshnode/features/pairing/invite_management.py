@@ -14,10 +14,11 @@ from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.home.config import Config
 from meshnode.limits import INVITE_TRIES
 from meshnode.model.formatting import quoted
-from meshnode.model.iroh_address import PUBLIC_RELAYS, IrohAddress, iroh_id
+from meshnode.model.iroh_address import IrohAddress, iroh_id
 from meshnode.model.iroh_record import open_iroh_record_untrusted
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_id_of, site_text
+from meshnode.model.transports import PUBLIC_RELAYS
 from meshnode.store.delivery import iroh_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import INVITE_ID_BYTES

@@ -15,8 +15,8 @@ from meshnode.features.pairing.invite_protocol import REFUSED
 from meshnode.home.config import Config
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.iroh_settings import iroh_options
-from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.model.site import SiteKey, mesh_tag, short_text
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.host.adapters import loopback_selection
 from meshnode.net.host.addresses import Address, parse_address, parse_host
 from meshnode.net.mdns.announcement import attestation_opener

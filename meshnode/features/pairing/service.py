@@ -12,7 +12,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import require_enabled
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.iroh_address import IrohAddress
-from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier

@@ -12,7 +12,7 @@ from meshnode.features.discovery.iroh_directory import IrohDirectory
 from meshnode.home.iroh_settings import iroh_options
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.iroh_address import IrohAddress, iroh_secret
-from meshnode.model.record import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.transports import Transports
 
 if TYPE_CHECKING:

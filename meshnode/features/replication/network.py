@@ -16,7 +16,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import incarnation, session_setup
 from meshnode.engine.delivery.policy import PolicyChange
 from meshnode.engine.members.membership import load_introduction
-from meshnode.errors import CloseCode, MeshError, TransportError
+from meshnode.errors import CloseCode, TransportError
 from meshnode.features.clock.monitor import ClockMonitor
 from meshnode.features.discovery.dial_state import Attempt, DialAddress
 from meshnode.features.discovery.iroh_directory import IrohDirectory
@@ -75,18 +75,6 @@ class Network:
         self.comparisons = comparisons
         self._pairing = pairing
         self._reports = ReportExchange(storage, lambda: self.publishing)
-        self._hooks = Hooks(
-            self._started,
-            self._greeted,
-            self._committed,
-            self._moved,
-            self._ended,
-            self._rolled_back,
-            self.comparisons.on_frame_untrusted,
-            self._on_retirement_proof,
-            self._reports.receive_untrusted,
-            lambda driver, frame: self._iroh_directory.receive_untrusted(driver, frame),
-        )
         self._drivers: dict[Link, SessionDriver] = {}
         self._leaving: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
         self._peer_states: dict[bytes, PeerState] = {}
@@ -155,8 +143,7 @@ class Network:
     async def stop(self, code: CloseCode, reason: str) -> None:
         """Close all connections, release the port and wait for running jobs."""
         await self._reports.flush()
-        with suppress(MeshError):  # peers send their records again
-            await self._iroh_directory.flush()
+        await self._iroh_directory.flush()
         for driver in list(self._drivers.values()):
             driver.send_bye(code, reason)
         await self._finder.stop()
@@ -326,13 +313,27 @@ class Network:
         )
         session = Session(greeting, link.site, admitted=link.admitted)
         session.counts = self._storage.meter.frames
-        driver = SessionDriver(link, session, self._storage, self._hooks, wall_ms)
+        driver = SessionDriver(link, session, self._storage, self._hooks(), wall_ms)
         driver.publish(self.publishing)
         driver.linked(self._linked_to())  # must be set before the first frame is sent
         self._drivers[link] = driver
         link.on_moved = partial(self._path_changed, driver)
         if link.live:
             driver.start()
+
+    def _hooks(self) -> Hooks:
+        return Hooks(
+            self._started,
+            self._greeted,
+            self._committed,
+            self._moved,
+            self._ended,
+            self._rolled_back,
+            self.comparisons.on_frame_untrusted,
+            self._on_retirement_proof,
+            self._reports.receive_untrusted,
+            self._iroh_directory.receive_untrusted,
+        )
 
     def _is_known_to(self, peer: bytes) -> bool:
         """Return whether a peer has our records: it has sent us a hello, or one of us vouched for the other."""

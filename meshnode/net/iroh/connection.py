@@ -249,8 +249,10 @@ class IrohConnection:
         try:
             await handshake
         except iroh.IrohError as error:
-            if self._raw is None or self._raw.close_reason() is None:  # otherwise the peer's reason is reported
-                self._end(CloseInfo(None, describe(error), local=self._raw is not None, unreachable=self._raw is None))
+            if self._raw is None:
+                self._end(CloseInfo(None, describe(error), local=False, unreachable=True))
+            elif self._raw.close_reason() is None:  # otherwise the peer's reason is reported
+                self.close(CloseCode.NOT_AUTHENTICATED, "the greeting is incomplete")
 
     async def _await_peer_close(self, raw: iroh.Connection) -> None:
         ending = close_info_untrusted(await raw.closed())

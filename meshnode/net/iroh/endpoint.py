@@ -16,8 +16,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import RECORD_BYTES
 from meshnode.model.iroh_address import IrohAddress
-from meshnode.model.record import TRANSPORT_IROH, seal_binding
+from meshnode.model.record import seal_binding
 from meshnode.model.site import SiteKey
+from meshnode.model.transports import TRANSPORT_IROH
 from meshnode.net.iroh.connection import IrohConnection
 from meshnode.net.iroh.library import bind, relay_urls
 from meshnode.net.transport.authentication import Authenticator
@@ -46,6 +47,7 @@ class IrohEndpoint:
         self._greeting = _GREETING.pack(authenticator.instance, len(binding)) + binding
         self.port = int(raw.bound_sockets()[0].rpartition(":")[2])
         self._connections: dict[IrohConnection, asyncio.Task[None]] = {}
+        self._last_address = IrohAddress(self._id)  # reported after `close`
         self._background = BackgroundTasks()
         self._background.spawn(self._accept_all_untrusted())
 
@@ -59,6 +61,8 @@ class IrohEndpoint:
     @property
     def address(self) -> IrohAddress:
         """The current address. Its relay is empty until iroh has chosen one."""
+        if self._background.stopped:
+            return self._last_address
         own = self._raw.addr()
         return IrohAddress.bounded(self._id, own.relay_url() or "", own.direct_addresses())
 
@@ -69,7 +73,7 @@ class IrohEndpoint:
 
     async def await_relay(self, seconds: float) -> None:
         """Wait up to `seconds` for a relay connection, unless relays are off."""
-        if self._relays:
+        if self._relays and not self._background.stopped:
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._raw.online()
@@ -103,6 +107,7 @@ class IrohEndpoint:
         """Close every link with `code`, leave the relay and release the port."""
         if self._background.stopped:
             return
+        self._last_address = self.address
         await self._background.stop()
         for connection in self._connections:
             connection.close(code, reason)

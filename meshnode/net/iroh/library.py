@@ -17,7 +17,7 @@ import iroh
 from iroh import iroh_ffi
 
 from meshnode.errors import TransportError
-from meshnode.model.iroh_address import PUBLIC_RELAYS
+from meshnode.model.transports import PUBLIC_RELAYS
 from meshnode.net.host.addresses import Address
 from meshnode.net.transport.closing import STREAM_ABORTED, STREAM_STOPPED, CloseInfo, close_code_of
 from meshnode.net.transport.config import IrohOptions

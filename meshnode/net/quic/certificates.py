@@ -14,8 +14,9 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from meshnode.errors import TransportError
-from meshnode.model.record import TRANSPORT_QUIC, seal_binding
+from meshnode.model.record import seal_binding
 from meshnode.model.site import SiteKey
+from meshnode.model.transports import TRANSPORT_QUIC
 from meshnode.net.transport.binding import authenticate_binding_untrusted, refusal, spki_digest
 from meshnode.net.transport.interface import AuthenticatedPeer
 

@@ -279,7 +279,7 @@ async def test_an_exception_in_admission_or_notice_callbacks_refuses_only_that_p
 
     async with station() as here:
         here.endpoint.authenticator._admit = fail
-        here.endpoint._notices._on_notice = fail
+        here.endpoint.authenticator._notices._on_notice = fail
         async with bare_client(here.endpoint.port, "alice") as peer:
             assert await peer.close_code() == CloseCode.NOT_AUTHENTICATED
         here.endpoint.authenticator._admit = here.admit

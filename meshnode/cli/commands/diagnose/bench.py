@@ -3,6 +3,9 @@
 A run takes 45 s. `--full` runs the release benchmark, with five rounds and a million events, and takes half an hour on
 an idle machine. The nodes run on loopback in a temporary folder; your own node and the network are not touched. Other
 load on the machine affects the results.
+
+The scenario `iroh` runs only if named. It needs the extra `iroh` and uses no relay, but iroh may ask your router to map
+a port.
 """
 
 from __future__ import annotations
@@ -28,8 +31,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="NAME",
-        help="scenario to run (repeatable): ceilings, goodput, author, apply, start, catch-up, live, fan-out, idle "
-        "or growth",
+        help="scenario to run (repeatable): ceilings, goodput, author, apply, start, catch-up, live, fan-out, idle, "
+        "growth or iroh",
     )
     parser.add_argument(
         "--dir", metavar="DIR", help="working folder, on the disk to measure (default: a temporary folder)"

@@ -23,8 +23,8 @@ from meshnode.home.config import with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from meshnode.home.iroh_settings import require_extra
-from meshnode.model.record import TRANSPORTS
 from meshnode.model.site import mesh_tag, short_text
+from meshnode.model.transports import TRANSPORTS
 
 _INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
 

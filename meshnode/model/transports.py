@@ -1,0 +1,21 @@
+"""The names of the transports, and the form of a relay's URL (profile §7)."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from meshnode.limits import RELAY_URL_CHARS
+
+TRANSPORT_QUIC: Final = "quic"
+TRANSPORT_IROH: Final = "iroh"
+TRANSPORTS: Final = (TRANSPORT_QUIC, TRANSPORT_IROH)
+PUBLIC_RELAYS: Final = "public"  # in the setting `iroh_relays`, stands for iroh's own list
+
+_RELAY: Final = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?(?:/[A-Za-z0-9._~/-]*)?")
+
+
+def is_relay_url(text: str) -> bool:
+    """Return whether the text is an HTTP or HTTPS URL without credentials or a query."""
+    found = _RELAY.fullmatch(text) if len(text) <= RELAY_URL_CHARS else None
+    return found is not None and (found[1] is None or 0 < int(found[1]) < 2**16)
