@@ -2,6 +2,8 @@
 
 Other devices keep the row. --undo accepts its events again and requests them from peers. Backups, copies made by
 applications and free disk space are not erased.
+
+In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.
 """
 
 from __future__ import annotations
@@ -28,5 +30,5 @@ def run(options: argparse.Namespace) -> int:
 
 async def _forget(options: argparse.Namespace) -> ForgetReport:
     async with connect.open_for_writing(options, "forget") as operations:
-        table, key = await find_key(operations, options.table, options.fields, "forget")
+        table, key = await find_key(operations, options.table, options.fields, "forget", any_origin=True)
         return await operations.forget(table, key, undo=options.undo)
