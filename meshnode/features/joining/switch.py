@@ -35,6 +35,7 @@ _MESH_KEYS: Final = (
     "sent_covering_*",
     "cut_summed_to_*",
     "former_horizon_*",
+    "iroh_record_*",
     "blob_peer_*",
     meta.REWOUND_AT,
 )

@@ -120,11 +120,11 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     held.forget(tx, destination.no, cbor.encode(dict(key)))  # also covers origins that write it later
     entry.forgotten = True
     keys = {cbor.encode(each): each for each in _of_every_origin(tx, key)}
-    known = row_states.load(tx, destination.no, list(keys))
+    known = {*row_states.load(tx, destination.no, list(keys)), *(waiting_rows.keys(tx, destination.no) & keys.keys())}
     for key_bytes in keys:  # a choice keeps its values after a row is reverted
         erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
     erasure_store.record_erasure(tx, erasure_store.REWRITE)
-    return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in known)
+    return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in sorted(known))
 
 
 def _means_every_origin(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
