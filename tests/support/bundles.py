@@ -18,7 +18,7 @@ def export(node: Node, to: Node | None, path: Path, *, batch: int = 2) -> export
     try:
         site = None if to is None else to.site
         plan = exporter.begin(node.context, site, name=f"node {node.number}", software="test")
-        writer.write(plan.opening())
+        writer.write(plan.header() + plan.opening())
         pages = exporter.Pages(plan, node.time.wall_ms, batch)
         while not pages.done:
             with node.context.transaction() as tx:

@@ -65,6 +65,8 @@ def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock,
         done(home, "compact")
     with closing(sqlite3.connect(Home(home).database_path)) as db:
         db.executescript(
+            "DROP TRIGGER meshnode_log_dereferenced; DROP TABLE meshnode_waiting; DROP TABLE meshnode_blobs;"
+            "DROP TABLE meshnode_blob_chunks; DROP TABLE meshnode_blob_refs; DROP TABLE meshnode_blob_holders;"
             "DROP TABLE meshnode_log_rows; DROP TABLE meshnode_history_gaps;"
             "DELETE FROM meshnode_schema_records WHERE cut; DROP INDEX meshnode_schema_records_table;"
             "ALTER TABLE meshnode_schema_records DROP COLUMN cut;"
