@@ -56,7 +56,7 @@ def test_a_batch_is_ordered_signed_and_readable(tmp_path: Path) -> None:
         (_put({"id": 1}, {"a": 2**63}), UsageError, "64-bit"),
         (_put({"id": 1}, {"a": "\ud800"}), UsageError, "surrogate"),
         (_put({"id": "\ud800"}, {"a": 1}), UsageError, "surrogate"),
-        (_put({"id": 1}, {"a": "x" * 2**20}), UsageError, "limit"),
+        (_put({"id": "x" * 2**20}, {"a": 1}), UsageError, "limit"),
         (_put({"id": 1}, None), NotFoundError, "no row"),
     ],
 )
