@@ -16,7 +16,7 @@ from meshnode.bench.workload import TABLE
 from meshnode.limits import MIB
 from meshnode.model.blobs import Attachment
 
-WRITE_PAUSE_S: Final = 0.05  # between live writes
+WRITE_PAUSE_S: Final = 0.1  # between live writes
 
 
 async def attachment_transfer(folder: Path, size: int, stream_s: float) -> AttachmentTransfer:

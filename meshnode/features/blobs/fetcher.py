@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from meshnode.errors import MalformedError, NoRoomError, TransportError
 from meshnode.features.blobs import parts
+from meshnode.features.blobs.chunk_writes import write_chunk
 from meshnode.features.blobs.streams import Requester
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, PARTS_PER_REQUEST
@@ -18,6 +20,7 @@ from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.blob_frames import Get, Holding
 
 REPLAN_S: Final = 0.5  # how long downloads continue before a newer, more urgent blob may overtake them
+UNSTORED_PARTS: Final = 3  # received parts that wait for the writer; a kill loses them
 DISTRUST_S: Final = 60.0  # how long a peer is not asked for a blob after it sent a wrong part of it
 
 
@@ -62,12 +65,15 @@ class BlobFetcher:
 
     async def _download(self, blob: Blob) -> None:
         self._claimed.add(blob)
+        storing: deque[asyncio.Future[None]] = deque()
         try:
             missing = await self._storage.transact(partial(parts.missing_parts, blob=blob), self._peer)
             for start in range(0, len(missing), PARTS_PER_REQUEST):
                 if start and self._is_outdated():
                     break
-                await self._receive(blob, missing[start : start + PARTS_PER_REQUEST])
+                await self._receive(blob, missing[start : start + PARTS_PER_REQUEST], storing)
+            while storing:
+                await storing.popleft()
         except (NoRoomError, MalformedError) as error:
             self._requester.reset()
             if isinstance(error, MalformedError):
@@ -76,22 +82,17 @@ class BlobFetcher:
             await self._storage.transact(partial(parts.record_failure, self._peer, blob, error), self._peer)
         finally:
             self._claimed.discard(blob)
+            await cancel_and_wait(*storing)
 
-    async def _receive(self, blob: Blob, numbers: Sequence[int]) -> None:
-        """Store each part while the next arrives."""
+    async def _receive(self, blob: Blob, numbers: Sequence[int], storing: deque[asyncio.Future[None]]) -> None:
+        """Queue each part for the writer while the next arrives."""
         await self._requester.request(Get(blob, numbers))
-        storing: asyncio.Future[None] | None = None
-        try:
-            for part in numbers:
-                data = await self._requester.answer_untrusted(BLOB_CHUNK_BYTES)
-                if storing is not None:
-                    await storing
-                if not data:
-                    raise TransportError("the peer no longer serves the blob")
-                job = partial(parts.store_part_untrusted, self._peer, blob, part, data)
-                storing = asyncio.ensure_future(self._storage.transact(job, self._peer))
-            if storing is not None:
-                await storing
-            self._stored_any = True
-        finally:
-            await cancel_and_wait(storing)
+        for part in numbers:
+            data = await self._requester.answer_untrusted(BLOB_CHUNK_BYTES)
+            if not data:
+                raise TransportError("the peer no longer serves the blob")
+            if len(storing) == UNSTORED_PARTS:
+                await storing.popleft()
+            job = partial(parts.store_part_untrusted, self._peer, blob, part, data)
+            storing.append(write_chunk(self._storage, job, len(data)))
+        self._stored_any = True

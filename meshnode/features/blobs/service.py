@@ -25,7 +25,7 @@ from meshnode.store.blobs.content import StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.notifier import ChangeNotifier
 
-POLL_S: Final = 0.05  # minimum time between two looks at a download
+POLL_S: Final = 0.1  # minimum time between two looks at a download
 
 
 class AttachmentService:

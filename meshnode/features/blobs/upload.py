@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, TypeAlias, cast
 
 from meshnode.errors import MeshError, UsageError, reason_of
+from meshnode.features.blobs.chunk_writes import write_chunk
 from meshnode.features.blobs.parts import check_disk
 from meshnode.limits import ATTACHMENT_BYTES, BLOB_CHUNK_BYTES
 from meshnode.model.blobs import Blob
@@ -37,7 +38,8 @@ class Upload:
             async for chunk in _chunks(source):
                 size += len(chunk)
                 _check_size(size)
-                digests.append(await self._storage.transact(partial(_append, at=(number, len(digests)), data=chunk)))
+                job = partial(_append, at=(number, len(digests)), data=chunk)
+                digests.append(await write_chunk(self._storage, job, len(chunk)))
                 yield size
             blob = Blob.of_digests(digests, size)
             await self._storage.transact(lambda context, tx: uploads.finish(tx, number, blob, context.env.wall_ms()))

@@ -280,6 +280,12 @@ class Database:
                 "node will try again"
             ) from error
 
+    def checkpoint(self) -> None:
+        """Copy what the WAL holds into the database, without waiting for readers. A failure leaves it for later."""
+        with suppress(self.sqlite.Error, StoreError):
+            self._check_files()
+            self._connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+
     def empty_wal(self, wait_ms: int | None = None) -> None:
         """Checkpoint and truncate the WAL. Raises BusyError if another program is still reading after `wait_ms`."""
         self._check_files()
