@@ -42,6 +42,7 @@ from meshnode.sync.sender import Sender
 from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
+    FEATURE_BACKLOG,
     FEATURE_COVERING,
     FEATURE_LIVE,
     FEATURE_OFFER,
@@ -56,6 +57,7 @@ from meshnode.wire.frames import (
     Links,
     Nak,
     Open,
+    Pending,
     Progress,
     Request,
     WatermarkEntry,
@@ -102,6 +104,8 @@ class Session:
         self._links = LinkReporter(peer)
         self._sent_watermarks = SentWatermarks()
         self._received_watermarks = ReceivedWatermarks()
+        self.incoming = 0
+        """The number of events that the peer last said it has yet to deliver."""
         self.stopped = ""
         """Why the outbound stream is stopped, or "" if it is running (NEOTH commit contract)."""
 
@@ -252,6 +256,10 @@ class Session:
         """Send progress reports, if the peer agreed to the feature."""
         return [control_message(message)] if FEATURE_PROGRESS in self._features and not self._closed else []
 
+    def pending(self, events: int) -> list[Effect]:
+        """Tell the peer how many events remain to be sent, if it agreed to the feature."""
+        return [control_message(Pending(events))] if FEATURE_BACKLOG in self._features and not self._closed else []
+
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Allow or pause publishing. A node that may be a duplicate must not publish (profile §8)."""
         self._held = not allowed
@@ -352,6 +360,8 @@ class Session:
                 self._sending().linked_to(frozenset(message.sites))
             case Progress():
                 return [PeerProgress(message)]
+            case Pending():
+                self.incoming = message.events
             case Bye():
                 self._leaving = True
                 return [PeerBye(message.code, message.reason)]

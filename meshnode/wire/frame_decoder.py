@@ -197,6 +197,9 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
+    frames.FEATURE_BACKLOG: {
+        "backlog": field_decoder.struct(frames.Pending, {"events": field_decoder.unsigned(0, COUNTER_MAX)})
+    },
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),

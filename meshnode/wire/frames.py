@@ -34,6 +34,7 @@ FEATURE_VERIFY: Final = "verify"
 FEATURE_VOID: Final = "void"
 FEATURE_PROGRESS: Final = "progress"
 FEATURE_SCHEMA: Final = "schema"
+FEATURE_BACKLOG: Final = "backlog"
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -43,6 +44,7 @@ FEATURES: Final = (
     FEATURE_VOID,
     FEATURE_PROGRESS,
     FEATURE_SCHEMA,
+    FEATURE_BACKLOG,
 )
 """The features that this implementation lists in its hello."""
 
@@ -152,6 +154,12 @@ class Progress(Frame, frozen=True, tag="progress"):
 
     have: dict[bytes, Version]
     reports: tuple[bytes, ...]
+
+
+class Pending(Frame, frozen=True, tag="backlog"):
+    """The number of events that the sender has yet to deliver, for display only (feature `backlog`)."""
+
+    events: int
 
 
 class Compare(Frame, frozen=True, tag="compare"):
@@ -324,7 +332,9 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
 
 
 CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd
-ControlFrame: TypeAlias = Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Request | CompareFrame | Bye
+ControlFrame: TypeAlias = (
+    Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | Request | CompareFrame | Bye
+)
 EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired
 NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelcome

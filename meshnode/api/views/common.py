@@ -107,6 +107,7 @@ class PeerView(View, frozen=True, kw_only=True):
     behind: int = 0  # events that this node holds and the peer has not acknowledged
     unconfirmed: int = 0  # events to be offered later, because the peer should get them from their authors
     ahead: int = 0  # groups in which the peer reported newer events, plus unanswered requests
+    incoming: int = 0  # events that the peer has yet to send in a large transfer; older releases do not say
     in_flight: int = 0  # frames staged and not yet acknowledged
     stuck: bool = False  # sync is stalled until unreadable delivery state is repaired
     note: str = ""  # why sync is not progressing, if known

@@ -12,8 +12,18 @@ class Progress:
     """The work done since the dashboard first saw that a peer was out of sync."""
 
     sent: int = 0
-    left: int = 0  # events that the peer has not acknowledged
-    new_events: int = 0  # growth of the local log; peers do not announce how many events they will send
+    received: int = 0
+    to_send: int = 0
+    to_receive: int = 0
+    new_events: int = 0  # growth of the local log, for peers that do not say how many events they will send
+
+    @property
+    def done(self) -> int:
+        return self.sent + self.received
+
+    @property
+    def left(self) -> int:
+        return self.to_send + self.to_receive
 
 
 class SyncProgress:
@@ -28,11 +38,14 @@ class SyncProgress:
         added = max(status.events - self._events, 0)
         previous, self._peers, self._events = self._peers, {}, status.events
         for peer in status.peers:
-            if not peer.linked or not (peer.behind or peer.ahead):
+            if not peer.linked or not (peer.behind or peer.ahead or peer.incoming):
                 continue
-            if (last := previous.get(peer.site)) is None:
-                self._peers[peer.site] = Progress(left=peer.behind)
-            else:
-                sent = last.sent + max(last.left - peer.behind, 0)
-                self._peers[peer.site] = Progress(sent, peer.behind, last.new_events + added)
+            last = previous.get(peer.site)
+            self._peers[peer.site] = Progress(
+                sent=last.sent + max(last.to_send - peer.behind, 0) if last else 0,
+                received=last.received + max(last.to_receive - peer.incoming, 0) if last else 0,
+                to_send=peer.behind,
+                to_receive=peer.incoming,
+                new_events=last.new_events + added if last else 0,
+            )
         return self._peers

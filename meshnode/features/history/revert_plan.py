@@ -15,8 +15,10 @@ from meshnode.features.history.table_history import Cutoff, PastRow, TableHistor
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import same_value
+from meshnode.model.origin_keys import may_sign
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import pending_purges, schema_records
+from meshnode.store.sqlite import meta
 from meshnode.store.tables import queries
 from meshnode.store.tables.queries import presentable
 
@@ -24,6 +26,7 @@ MISSING_HISTORY: Final = "its history is incomplete on this device"
 CHANGED_SINCE: Final = "it changed after the preview"
 _REMAINDER: Final = "it was only the remainder of an edit to a deleted row"
 _EDITED_BY_OTHERS: Final = "that device created it, and another has edited it since"
+_OTHER_ORIGIN: Final = "only the device that its key names can change it"
 _MIGRATED: Final = "a migration has changed its columns since"
 
 
@@ -45,6 +48,7 @@ class RevertPlan:
         self.history = history
         self.cutoff = cutoff
         self._previewed = previewed
+        self._site = meta.read_bytes(history.tx, meta.SITE)
         self._unwritten = UnwrittenCells(history)
 
     def steps(self, key: Values | None, after: bytes = b"") -> Iterator[list[Step]]:
@@ -110,6 +114,8 @@ class RevertPlan:
         """Return why a row must not be written, or an empty string."""
         if self._previewed is not None and any(position > self._previewed for position, _ in past.events):
             return CHANGED_SINCE
+        if not may_sign(self._site, queries.key_of(key_bytes)):
+            return _OTHER_ORIGIN
         if cells is None:
             return ""
         if self._lacks_its_insert(past):

@@ -19,6 +19,7 @@ from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
+from meshnode.model.origin_keys import is_forged
 from meshnode.model.tokens import token_name
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
@@ -89,9 +90,10 @@ class TableHistory:
         return [(cbor.encode({column: key[column], token_name(column): token}), state) for token, state in found]
 
     def events(self, key: bytes) -> list[tuple[int, Event]]:
-        """Return a row's events with their positions, oldest first, without revoked ones that await their purge."""
+        """Return a row's events with their positions, oldest first, without the revoked and forged ones."""
         found = event_log.of_row(self.tx, self.table.no, key)
-        return [each for each in found if self.membership.judge(each[1].site, each[1].hlc) is None]
+        judge = self.membership.judge
+        return [(at, event) for at, event in found if judge(event.site, event.hlc) is None and not is_forged(event)]
 
     def cells(self, event: Event) -> Mapping[str, Any] | None:
         """Return the values that an event writes, under the columns' current names, or None for a delete."""

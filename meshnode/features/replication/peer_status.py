@@ -41,6 +41,7 @@ class PeerState:
     offered: PeerFilter | None = None  # its requested filter; None means use its stored hello
     links: frozenset[bytes] = frozenset()  # the sites that it reports being connected to
     stopped: str = ""  # why the outbound stream to it is stalled
+    incoming: int = 0  # events that it said it has yet to send
     report_current: bool = False  # connected peers have no newer progress report of it
 
 
@@ -169,6 +170,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         behind=pending.events_behind + pending.records_behind + pending.unanswered + pending.backfills,
         unconfirmed=pending.waiting,
         ahead=_ahead(mesh, member.site, heard) + pending.requests,
+        incoming=heard.incoming if heard.linked else 0,
         in_flight=pending.staged,
         stuck=stuck,
         note=note,

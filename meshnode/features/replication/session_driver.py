@@ -26,7 +26,9 @@ from meshnode.model.site import short_text
 from meshnode.net.quic.link import Link
 from meshnode.net.quic.protocols import PEER_FULL, TOO_MANY_PEERS
 from meshnode.runtime.storage import Storage
+from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.database import Tx
+from meshnode.sync.backlog_reports import BacklogReports
 from meshnode.sync.effects import (
     Advance,
     Answer,
@@ -120,6 +122,7 @@ class SessionDriver:
         self._saving_watermarks = False
         self._watermarks_saved = False  # at least once on this link
         self._ahead = VerifyAhead(partial(verify_frame, storage))
+        self._backlog_reports = BacklogReports()
         self._link_closed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._unstarted_tasks = 0  # later jobs must not reach the writer before theirs
@@ -194,9 +197,9 @@ class SessionDriver:
     # --- bytes in
 
     def _control(self, data: bytes) -> None:
-        links = self.session.peer_links
+        before = self.session.peer_links, self.session.incoming
         self._execute(self.session.control_untrusted(data, self._now_ms()))
-        if self.session.peer_links != links:
+        if (self.session.peer_links, self.session.incoming) != before:
             self._hooks.moved(self)  # the peer may now need reports that it used to get directly
         self._apply_backpressure()
 
@@ -364,6 +367,18 @@ class SessionDriver:
             effects = self.session.stream_failed(str(error), self._now_ms())
         self._execute(effects)
         self._hooks.moved(self)
+        if self._backlog_reports.should_count(self.session.in_flight, self._now_ms()):
+            await self._report_backlog()
+
+    async def _report_backlog(self) -> None:
+        wants, linked, now_ms = self.offered.scope.contains, self.session.peer_links or (), self._now_ms()
+        try:
+            pending = await self._storage.read(lambda tx: backlog(tx, self.peer, PATH, wants, now_ms, linked))
+        except CorruptStateError:
+            return  # the outbound stream reports it
+        events = pending.events_behind if self.session.in_flight else 0
+        if self._backlog_reports.should_report(events):
+            self._execute(self.session.pending(events))
 
     async def _outbound_effects(self, job: Effect) -> list[Effect]:
         peer, offered = self.peer, self.offered
@@ -505,4 +520,5 @@ def live_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
         offered=driver.offered if greeted else None,
         links=driver.session.peer_links or frozenset(),
         stopped=driver.session.stopped,
+        incoming=driver.session.incoming,
     )

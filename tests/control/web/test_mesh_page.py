@@ -96,6 +96,12 @@ def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
         expect(row["nas"]).to_contain_text(re.compile(r"syncing\s*300 sent, 100 events to send"))
         expect(row["nas"].get_by_role("progressbar")).to_have_js_property("position", 0.75)
         expect(row["attic"]).to_contain_text("50 new events so far")
+        for left, shown in (
+            (800, "800 events to receive (0% done)"),
+            (200, "200 events to receive (75% done)"),
+        ):
+            node.changed(0, incoming=left)
+            expect(row[peers[0].name]).to_contain_text(shown)
 
 
 def test_sync_is_requested_by_keyboard(browser: Browser) -> None:

@@ -224,3 +224,15 @@ async def test_past_and_current_rows_are_filtered_and_sorted_alike(devices, cloc
         with pytest.raises(UsageError, match="time limit"):
             await rows(a, at_ms=at_ms, where=ENDLESS, timeout_s=0.01)
         await put(a, "zoo", y=0)
+
+
+async def test_rows_of_another_origin_are_skipped(devices, clock):
+    a, b = nodes = await devices.create("a", "b")
+    for node in nodes:
+        await node.add_table(T, {"meshnode_origin": "TEXT", "id": "TEXT"}, {"x": "TEXT"})
+    then = clock.mark()
+    for node in nodes:
+        await node.put(T, {"meshnode_origin": (await node.status()).site, "id": "k"}, {"x": "new"})
+    await devices.send(b, a)
+    report = await a.revert(T, to_ms=then)
+    assert (report.deleted, report.skipped) == (1, 1)

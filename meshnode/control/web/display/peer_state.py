@@ -24,7 +24,7 @@ def peer_state(peer: PeerView) -> State:
         return State("bad", "stalled")
     if not peer.linked:
         return State("idle", "offline")
-    if peer.behind or peer.ahead:
+    if peer.behind or peer.ahead or peer.incoming:
         return State("warn", "syncing")
     if peer.groups_behind or peer.groups_ahead:
         return State("warn", "partly applied")
@@ -36,7 +36,9 @@ def lag_of(peer: PeerView) -> str:
     parts = []
     if peer.behind:
         parts.append(f"{count(peer.behind, 'event')} to send")
-    if peer.ahead:
+    if peer.incoming:
+        parts.append(f"{count(peer.incoming, 'event')} to receive")
+    elif peer.ahead:
         parts.append(f"{count(peer.ahead, 'group')} to receive")
     if not parts and peer.groups_behind:
         parts.append(f"{count(peer.groups_behind, 'group')} not applied there")
