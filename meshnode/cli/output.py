@@ -92,6 +92,18 @@ def print_table(rows: Sequence[Row], columns: Sequence[str] = ()) -> None:
     table.close()
 
 
+def print_labelled(label: str, text: str) -> None:
+    """Print text beside a label. On a terminal, it wraps at spaces and stays in its column."""
+    lines = [printable(text)]
+    if sys.stdout.isatty():
+        import shutil
+        import textwrap
+
+        room = max(shutil.get_terminal_size().columns - len(label), 20)
+        lines = textwrap.wrap(lines[0], room, break_long_words=False, break_on_hyphens=False)
+    print(label + f"\n{'':{len(label)}}".join(lines))
+
+
 def cell(value: Any) -> str:
     """Format a value for display."""
     if value is None:

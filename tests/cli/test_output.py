@@ -9,7 +9,7 @@ import unicodedata
 import pytest
 from rich.cells import cell_len
 
-from meshnode.cli.output import TableRows, json_line, print_table, printable
+from meshnode.cli.output import TableRows, json_line, print_labelled, print_table, printable
 
 STEERING = [chr(each) for each in (*range(0x20), *range(0x7F, 0xA0), 0x061C, 0x200E, *range(0x2028, 0x202F), 0x2066)]
 
@@ -42,6 +42,12 @@ def test_a_table_fits_the_terminal_and_splits_no_word(
     for word in " ".join(row.values()).split():
         assert out.split().count(word) == 2 * " ".join(row.values()).split().count(word)
     assert ("─" in out) == (columns <= 6), "records replace a table that cannot fit"
+
+
+def test_labelled_text_stays_in_its_column(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    on_terminal(monkeypatch)
+    print_labelled("warn  disk  ", "word " * 20)
+    assert capsys.readouterr().out.splitlines() == ["warn  disk " + " word" * 13, " " * 11 + " word" * 7]
 
 
 def test_a_stream_adapts_to_wider_rows(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -47,10 +47,11 @@ class CheckedFile:
             yield from self._infer()
         report, converter, valid = self._report, Converter(self.table, self._options), 0
         rows = self._source.rows(ColumnMatcher(self.table, self._options))
+        keeps_strings = self._options.mixed_types  # of JSON, even in a column for numbers
         decimals = DecimalCheck(self.table, likely=self._source.delimiter == ";")
         with closing(SeenKeys()) as seen:
             for report.checked, row in enumerate(rows, 1):
-                if isinstance(row, RawRow) and self._options.decimal is None:
+                if isinstance(row, RawRow) and self._options.decimal is None and not (row.typed and keeps_strings):
                     decimals.add(row)
                 change = _converted(row, converter)
                 if isinstance(change, BadRow):

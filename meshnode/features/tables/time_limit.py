@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,9 +18,17 @@ def time_limit(tx: Tx, seconds: float) -> Iterator[None]:
 
     def is_late() -> bool:
         nonlocal late
-        late = time.monotonic() > end
+        late = late or time.monotonic() > end
         return late
 
+    def stop() -> None:
+        nonlocal late
+        late = True
+        tx.interrupt()
+
+    # SQLite asks `is_late` after many steps, and a step can be slow. The timer alone would miss later statements.
+    timer = threading.Timer(seconds, stop)
+    timer.start()
     try:
         with tx.interrupting(is_late):
             yield
@@ -27,3 +36,6 @@ def time_limit(tx: Tx, seconds: float) -> Iterator[None]:
         if late:
             raise UsageError(f"the query was stopped at its time limit of {seconds:g} s") from error
         raise
+    finally:
+        timer.cancel()
+        timer.join()

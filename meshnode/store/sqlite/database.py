@@ -103,6 +103,10 @@ class Tx:
         finally:
             self._connection.set_progress_handler(None, 0)
 
+    def interrupt(self) -> None:
+        """Abort the running statement. Any thread may call this."""
+        self._connection.interrupt()
+
     @contextmanager
     def authorizer(self, allow: Callable[..., int]) -> Iterator[None]:
         """Let SQLite's authorizer callback decide which of the enclosed statements may run."""

@@ -236,3 +236,10 @@ async def test_rows_of_another_origin_are_skipped(devices, clock):
     await devices.send(b, a)
     report = await a.revert(T, to_ms=then)
     assert (report.deleted, report.skipped) == (1, 1)
+
+
+async def test_a_query_of_few_but_slow_steps_is_stopped(devices, clock):
+    (a,) = await start(devices, clock)
+    slow = " + ".join(["length(randomblob(20000000))"] * 3)
+    with pytest.raises(UsageError, match="time limit"):
+        await a.run_query(f"WITH n(i) AS (VALUES (1), (2), (3)) SELECT max({slow}) FROM n", timeout_s=0.01)

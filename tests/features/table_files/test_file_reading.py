@@ -294,6 +294,10 @@ def test_json_values_must_fit_an_integer_column(value):
     assert values(b"id,n\na,n/a\n", null=["n/a"]) == [{"id": "a", "n": None}]
 
 
+def test_mixed_types_keeps_a_json_string_that_looks_like_a_number():
+    assert values(b'{"id": "a", "x": "1,5"}', "jsonl", mixed_types=True) == [{"id": "a", "x": "1,5"}]
+
+
 def test_apostrophes_in_other_programs_files_are_kept_with_a_warning():
     data = b"id,title\na,'=1+1\n"
     [(_, row)], result = check(data, "a.csv")

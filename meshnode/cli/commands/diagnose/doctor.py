@@ -15,7 +15,7 @@ import msgspec
 
 from meshnode.api.views.doctor import FAIL, PASS, WARN, DoctorView, FindingView, worst
 from meshnode.cli import connect
-from meshnode.cli.output import print_with_summary, printable
+from meshnode.cli.output import print_labelled, print_with_summary
 from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.cli.progress import status_line
 from meshnode.control.client import ControlClient
@@ -80,9 +80,9 @@ def _with_version_check(found: DoctorView, checks: Sequence[str]) -> DoctorView:
 def _print(found: DoctorView) -> None:
     width = max((len(finding.check) for finding in found.findings), default=0)
     for finding in found.findings:
-        print(f"{finding.verdict:4}  {finding.check:{width}}  {printable(finding.found)}")
+        print_labelled(f"{finding.verdict:4}  {finding.check:{width}}  ", finding.found)
         if finding.todo:
-            print(f"{'':{width + 8}}{printable(finding.todo)}")
+            print_labelled(" " * (width + 8), finding.todo)
     print(_summary(found.findings))
 
 
