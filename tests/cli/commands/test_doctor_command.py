@@ -77,7 +77,7 @@ async def test_missing_healthy_and_damaged_homes(tmp_path: Path) -> None:
     (path / "recovery.key").unlink()
     assert (await meshnode("doctor", "database", "disk", "recovery", "key", home=path)).code == 0
     keys = (path / "site.key").read_bytes()
-    (path / "config.toml").write_bytes(b"\xff\xfe")
+    (path / "config.toml").write_bytes(b"\xfd\xfe")
     (path / "meshnode.db").write_bytes(b"")
     (path / "site.key").write_bytes(keys[:40])
     broken = await meshnode("doctor", home=path)
