@@ -9,7 +9,7 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from meshnode.api.interface import Operations
 from meshnode.cli.output import print_warnings
@@ -136,6 +136,32 @@ async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Control
 
     async with open_read_only(loaded_home(options)) as operations:
         yield operations
+
+
+@asynccontextmanager
+async def open_for_rows(
+    options: argparse.Namespace, capturing_for: str = ""
+) -> AsyncIterator[ControlClient | ReadOnlyNode]:
+    """Yield a node for reading rows, and warn if a stopped one has not seen an adopted file's latest SQL writes.
+
+    With the name of a command in `capturing_for`, first capture those writes if the node can be opened for writing.
+    """
+    async with open_for_reading(options) as node:
+        stale = await _stale_files(node)
+        if not (stale and capturing_for) or cast("ReadOnlyNode", node).needs_migration or unreachable_note(options):
+            print_warnings([f"the rows of {path} may be out of date: {why}" for path, why in stale.items()])
+            yield node
+            return
+    with suppress(MeshError):  # the warning follows
+        async with open_for_writing(options, capturing_for) as writer:
+            await writer.run_query("SELECT 1")  # captures first
+    async with open_for_rows(options) as node:
+        yield node
+
+
+async def _stale_files(node: ControlClient | ReadOnlyNode) -> dict[str, str]:
+    stale_files = getattr(node, "stale_files", None)  # a running node captures before it reads
+    return await stale_files() if stale_files else {}
 
 
 @asynccontextmanager

@@ -27,6 +27,11 @@ def in_current_format(file: DatabaseFile) -> DatabaseFile:
         return _OlderFile(file.path, file.sqlite, file.key) if migrations.is_older(tx) else file
 
 
+def is_older(file: DatabaseFile) -> bool:
+    """Return whether `in_current_format` returned a stand-in."""
+    return isinstance(file, _OlderFile)
+
+
 class _OlderFile(DatabaseFile):
     def reader(self, *, immutable: bool = False) -> Reader:
         return _MigratingReader(self, immutable=immutable or self.stands_alone)

@@ -11,16 +11,33 @@ from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
+from meshnode.home.format_upgrade import is_older
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
+from meshnode.store.tables import adopted_files
 
 
 class ReadOnlyNode(Operations):
     """The operations over read-only storage. Those that write to the database raise UsageError."""
 
     def __init__(self, home: Home, storage: Storage) -> None:
+        self._home = home
+        self._storage = storage
         self._services = Services(Runtime(home, storage), self)
+
+    async def stale_files(self) -> dict[str, str]:
+        """Return why each adopted file differs from the stored rows, by path."""
+        if not await self._storage.read(adopted_files.read_all):
+            return {}
+        from meshnode.features.adoption.status import unfinished_work  # slow to load
+
+        return await self._storage.read(lambda tx: unfinished_work(tx, self._home.path))
+
+    @property
+    def needs_migration(self) -> bool:
+        """Whether opening the node for writing would change its database's format."""
+        return is_older(self._storage.file)
 
     def _handler(self, operation: Operation) -> Any:
         return self._services.handler(operation)

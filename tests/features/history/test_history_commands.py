@@ -145,3 +145,19 @@ def test_rows_are_sorted_by_a_column_whose_name_looks_like_an_order(home):
         done(home, "put", "odd", "--", f"id={key}", f"-x:={number}")
     assert first_column(done(home, "rows", "odd", "--order=-x")) == ["b", "a"]
     assert first_column(done(home, "rows", "odd", "--order=-x desc")) == ["a", "b"]
+
+
+@pytest.mark.parametrize("command", ["revert", "export"])
+def test_sql_writes_to_the_file_of_a_stopped_node_are_not_overlooked(home, clock, tmp_path, command):
+    with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None)) as db:
+        db.executescript("CREATE TABLE todo (id TEXT PRIMARY KEY, title); INSERT INTO todo VALUES ('a', 'milk')")
+        done(home, "adopt", str(tmp_path / "app.db"))
+        then = str(clock.mark())
+        done(home, "put", "t", "id=tick")  # later captures are dated after this write
+        db.execute("DELETE FROM todo")
+        assert "may be out of date" in done(home, "rows", "todo").err
+        if command == "export":
+            assert parsed(home, "export", "todo", str(tmp_path / "todo.csv"))["rows"] == 0
+        else:
+            done(home, "revert", "todo", "--to", then, "--yes")
+            assert db.execute("SELECT * FROM todo").fetchall() == [("a", "milk")]

@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _get(options: argparse.Namespace) -> RowView | RowExplanation | None:
-    async with connect.open_for_reading(options) as operations:
+    async with connect.open_for_rows(options) as operations:
         table, key = await find_key(operations, options.table, options.fields, "get")
         if options.explain:
             return await operations.explain(table, key)

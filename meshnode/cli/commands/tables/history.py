@@ -43,7 +43,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _history(options: argparse.Namespace) -> tuple[list[HistoryEntry], list[str]]:
-    async with connect.open_for_reading(options) as operations:
+    async with connect.open_for_rows(options, "history") as operations:
         table, key = await find_key(operations, options.table, options.fields, "history")
         entries: list[HistoryEntry] = []
         while True:

@@ -65,7 +65,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _preview(options: argparse.Namespace, to_ms: int) -> tuple[Values | None, RevertReport]:
-    async with connect.open_for_reading(options) as operations:
+    async with connect.open_for_rows(options, "revert") as operations:
         key: Values | None = None
         if options.fields:
             table, key = await find_key(operations, options.table, options.fields, "revert")

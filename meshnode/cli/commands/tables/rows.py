@@ -46,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _rows(options: argparse.Namespace) -> None:
-    async with connect.open_for_reading(options) as operations:
+    async with connect.open_for_rows(options, "rows" if options.at else "") as operations:
         table = await find_table(operations, options.table)
         pages = _selected_pages(operations, table, options)
         if options.output in ("json", "jsonl"):
