@@ -24,7 +24,7 @@ NAME_BYTES = 128  # a schema, table or column name, in UTF-8
 KEY_COLUMNS = 16  # columns of a row key
 PAYLOAD_COLUMNS = 256  # columns of a payload
 
-# --- Large values and attachments (profile §22).
+# --- Large values and attachments (profile §24).
 BLOB_CHUNK_BYTES = 1 * MIB  # the unit in which content is hashed, stored and sent; part of every blob's address
 VALUE_BYTES = 256 * MIB  # one TEXT or BLOB value; SQLite and Python hold it in memory whole
 IMPORTED_ROW_BYTES = 32 * MIB  # one row of an imported file; a stray quote makes the parser buffer twice this

@@ -70,7 +70,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     key_bytes: bytes  # deterministic CBOR of the row key
     columns: dict[str, Cell] | None  # None deletes the row
     hlc: Hlc
-    referring: tuple[str, ...] = ()  # the columns that refer to a blob (profile §22)
+    referring: tuple[str, ...] = ()  # the columns that refer to a blob (profile §24)
 
     def references(self) -> dict[str, LargeValue | Attachment]:
         """Return the large values and attachments that the event writes, by column."""

@@ -36,6 +36,7 @@ FEATURE_PROGRESS: Final = "progress"
 FEATURE_SCHEMA: Final = "schema"
 FEATURE_BLOBS: Final = "blobs"
 FEATURE_IROH: Final = "iroh"
+FEATURE_BACKLOG: Final = "backlog"
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -47,6 +48,7 @@ FEATURES: Final = (
     FEATURE_SCHEMA,
     FEATURE_BLOBS,
     FEATURE_IROH,
+    FEATURE_BACKLOG,
 )
 """The features that this implementation lists in its hello."""
 
@@ -162,6 +164,12 @@ class IrohRecords(Frame, frozen=True, tag="iroh"):
     """Members' signed iroh addresses that the peer may lack (feature `iroh`)."""
 
     records: tuple[bytes, ...]
+
+
+class Pending(Frame, frozen=True, tag="backlog"):
+    """The number of events that the sender has yet to deliver, for display only (feature `backlog`)."""
+
+    events: int
 
 
 class Compare(Frame, frozen=True, tag="compare"):
@@ -335,7 +343,7 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
 
 CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd
 ControlFrame: TypeAlias = (
-    Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | IrohRecords | Request | CompareFrame | Bye
+    Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | IrohRecords | Request | CompareFrame | Bye
 )
 EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired

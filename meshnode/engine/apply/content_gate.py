@@ -1,4 +1,4 @@
-"""Keep a row at its earlier version until the content of its new large values has arrived (profile §22.2).
+"""Keep a row at its earlier version until the content of its new large values has arrived (profile §24.2).
 
 The events are logged, acknowledged and relayed as usual. Only merging them into the row waits, so the row's state and
 its table always agree. Later events of the row wait too, or the row would show them beside a stale or null value.

@@ -1,4 +1,4 @@
-"""Update the rows whose large values have arrived, a few at a time (profile §22.2)."""
+"""Update the rows whose large values have arrived, a few at a time (profile §24.2)."""
 
 from __future__ import annotations
 

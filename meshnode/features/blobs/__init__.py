@@ -1,1 +1,1 @@
-"""Attachments, and the transfer of blobs between members (profile §22)."""
+"""Attachments, and the transfer of blobs between members (profile §24)."""

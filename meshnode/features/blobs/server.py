@@ -1,4 +1,4 @@
-"""Answer a peer's requests on the blob streams that it opens (profile §22.3)."""
+"""Answer a peer's requests on the blob streams that it opens (profile §24.3)."""
 
 from __future__ import annotations
 

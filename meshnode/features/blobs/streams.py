@@ -1,4 +1,4 @@
-"""Length-prefixed messages on a side stream, and the requesting end of a blob stream (profile §22.3)."""
+"""Length-prefixed messages on a side stream, and the requesting end of a blob stream (profile §24.3)."""
 
 from __future__ import annotations
 

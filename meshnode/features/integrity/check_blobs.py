@@ -1,4 +1,4 @@
-"""Verify the content of every blob against its address (profile §22)."""
+"""Verify the content of every blob against its address (profile §24)."""
 
 from __future__ import annotations
 

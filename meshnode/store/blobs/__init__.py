@@ -1,1 +1,1 @@
-"""The blob store: the content of large values and attachments, and the events that refer to it (profile §22)."""
+"""The blob store: the content of large values and attachments, and the events that refer to it (profile §24)."""
