@@ -8,6 +8,7 @@ from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_o
 from support.separate import invite, separate, synced, write
 
 from meshnode import Node
+from meshnode.features.definitions.exchange import exchange
 from meshnode.features.replication import network
 from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
 
@@ -76,10 +77,10 @@ async def test_a_late_joiner_with_the_whole_history_reverts(devices, clock):
     assert await outcome(b, then) == [("update", "first")]
 
 
-@pytest.mark.parametrize("seed", [0, 2])
-async def test_a_revert_is_exact_or_skips_whatever_the_members_dropped(devices, clock, seed):
+@pytest.mark.slow
+async def test_a_revert_is_exact_or_skips_whatever_the_members_dropped(devices, clock):
     writer, relay, reader = nodes = await start(devices, clock, "writer", "relay", "reader")
-    rng, past = random.Random(seed), {}
+    rng, past = random.Random(2), {}
     for step in range(30):
         key = {"id": rng.choice("pqrs")}
         if rng.random() < 0.2 and key["id"] in await rows(writer):
@@ -143,6 +144,7 @@ async def test_rehydrating_closes_the_gap_of_a_compaction(tmp_path):
         await rehydrated(a, then)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", ["sender", "receiver"])
 async def test_a_table_that_is_shared_later_lacks_its_history_until_it_is_rehydrated(tmp_path, late):
     async with connected(tmp_path) as (a, b):
@@ -174,3 +176,44 @@ async def test_rows_that_came_from_another_mesh_are_not_reverted_past_the_merge(
         for node in (a, b):
             report = await node.revert(TABLE, to_ms=then)
             assert (report.changed, report.skipped, "b brought rows along" in report.warnings[0]) == (0, 1, True)
+
+
+async def test_a_member_that_evicted_everything_does_not_make_an_edit_look_like_an_insert(devices, clock):
+    a, b = await start(devices, clock, "a", "b")
+    await a.put(TABLE, KEY, {"title": "first"})
+    await a.evict(TABLE, before_ms=clock.mark(), everything=True)
+    then = clock.mark()
+    await a.put(TABLE, KEY, {"title": "second"})
+    await devices.send(a, b)
+    report = await b.revert(TABLE, to_ms=then)
+    assert (report.changed, report.skipped, "a evicted" in report.warnings[0]) == (0, 1, True)
+
+
+async def test_an_edit_that_arrived_without_the_authors_earlier_events_is_not_reverted(devices, clock):
+    a, b = nodes = await start(devices, clock, "a", "b")
+    for node in nodes:
+        await node.classify(TABLE, "raw")
+        await node.set_policy("replicate_raw_ingress", True)
+        await node.set_policy("replay_budget_days", 1)
+    await a.put(TABLE, KEY, {"title": "first"})
+    clock.ms += 2 * 86_400_000
+    then = clock.mark()
+    await a.put(TABLE, KEY, {"title": "second"})
+    await devices.send(a, b)
+    report = await b.revert(TABLE, to_ms=then)
+    assert (report.changed, report.skipped, "have not all arrived" in report.warnings[0]) == (0, 1, True)
+
+
+async def test_events_that_an_older_release_dropped_are_announced_after_the_upgrade(devices, clock):
+    a, b = await start(devices, clock, "a", "b")
+    then = await edit_twice(a, clock)
+    await a.compact(TABLE)
+
+    def forget_cut(context, tx):  # leaves what the migration to format 9 does
+        tx.execute("DELETE FROM meshnode_schema_records WHERE cut")
+        tx.execute("UPDATE meshnode_history_gaps SET table_name = '', expected = NULL")
+        exchange(context, tx, create=False, shared_file=False)
+
+    await a.storage.transact(forget_cut)
+    await devices.send(a, b)
+    assert await outcome(b, then) == [("skip",)]

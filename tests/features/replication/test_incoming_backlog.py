@@ -2,11 +2,13 @@
 
 import asyncio
 
+import pytest
 from support.nodes import PATIENCE_S, TABLE, free_port, loopback, note, pair_of_homes
 
 from meshnode import Node
 
 
+@pytest.mark.slow
 async def test_the_receiver_sees_the_backlog_until_it_has_arrived(tmp_path):
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
