@@ -150,8 +150,8 @@ def test_private_names_live_in_one_module() -> None:
     offenders = [
         f"{path.relative_to(package)}: {match}"
         for path in package.rglob("*.py")
-        if path.name != "aioquic_private.py" and "aioquic" in path.read_text()
-        for match in _PRIVATE.findall(path.read_text())
+        if path.name != "aioquic_private.py" and "aioquic" in path.read_text(encoding="utf-8")
+        for match in _PRIVATE.findall(path.read_text(encoding="utf-8"))
         if match != "self._quic"
     ]
     assert not offenders
