@@ -47,7 +47,8 @@ class Transports:
         """Start the iroh endpoint. Raises TransportError."""
         from meshnode.net.iroh.endpoint import IrohEndpoint  # needs the extra
 
-        self.iroh = await IrohEndpoint.listen(options, self.authenticator, self._identity.mesh_id, self._identity.key)
+        self.iroh = IrohEndpoint(options, self.authenticator, self._identity.mesh_id, self._identity.key)
+        await self.iroh.listen()
 
     @property
     def port(self) -> int:
@@ -64,9 +65,10 @@ class Transports:
         return self.authenticator.links.link_to(site)
 
     def rerouted(self) -> None:
-        """Handle a change of local addresses. iroh detects it by itself."""
-        if self.quic is not None:
-            self.quic.rerouted()
+        """Handle a change of local addresses."""
+        for endpoint in (self.quic, self.iroh):
+            if endpoint is not None:
+                endpoint.rerouted()
 
     async def dial(
         self,

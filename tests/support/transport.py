@@ -38,18 +38,19 @@ def settings(**changes):
 class IrohStation:
     """An iroh endpoint that is dialed by its port, like the QUIC endpoint."""
 
+    relays = ()
     by_port: ClassVar[dict[int, IrohAddress]] = {}
 
     def __init__(self, transports, identity):
         self.transports, self.identity = transports, identity
         self.authenticator, self.port = transports.authenticator, transports.port
         self.links, self.link_to, self.close = transports.links, transports.link_to, transports.close
-        self.by_port[self.port] = transports.iroh.address
+        self.by_port[self.port] = transports.iroh.socket.address
 
     @classmethod
     async def create(cls, host, port, *, identity, config, **callbacks):
         transports = Transports(identity, config, **callbacks)
-        await transports.listen_iroh(IrohOptions(secrets.token_bytes(32), listen=host, port=port))
+        await transports.listen_iroh(IrohOptions(secrets.token_bytes(32), cls.relays, listen=host, port=port))
         return cls(transports, identity)
 
     async def dial(self, host, port, *, alpn=ALPN_SYNC, expect_site=None):

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 from support.quic import ALICE, BOB, CAROL, MESH, PATIENCE_S, cut_off, station
-from support.transport import TRANSPORT
+from support.transport import TRANSPORT, IrohStation
 
 from meshnode.bench.plan import QUICK
 from meshnode.bench.results import ratios
@@ -18,7 +18,7 @@ from meshnode.errors import CloseCode, TransportError
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.record import seal_binding
 from meshnode.net.host.addresses import Address
-from meshnode.net.iroh import library
+from meshnode.net.iroh import endpoint, library
 from meshnode.net.transport.closing import CloseInfo
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.interface import Route
@@ -34,7 +34,7 @@ async def on_both_transports():
         there = carol.endpoint.transports
 
         def dial(route):
-            address = Address("127.0.0.1", there.quic.port) if route is Route.LAN else there.iroh.address
+            address = Address("127.0.0.1", there.quic.port) if route is Route.LAN else there.iroh.socket.address
             return alice.endpoint.transports.dial(address, alpn=ALPN_SYNC, expect_site=CAROL.site)
 
         yield alice, carol, dial
@@ -87,7 +87,7 @@ async def test_a_peer_that_does_not_greet_is_dropped(streams):
     options = IrohOptions(secrets.token_bytes(32), listen="127.0.0.1")
     async with station(CAROL, handshake_s=PATIENCE_S if streams else 0.5) as carol:
         raw = await library.bind(options, [])
-        connection = await raw.connect(carol.endpoint.transports.iroh._raw.addr(), ALPN_SYNC.encode())
+        connection = await raw.connect(carol.endpoint.transports.iroh.socket._raw.addr(), ALPN_SYNC.encode())
         opened = [await connection.open_bi() for _ in range(streams)]
         for stream in opened:
             await stream.send().write_all(b"x")
@@ -97,9 +97,32 @@ async def test_a_peer_that_does_not_greet_is_dropped(streams):
         assert not carol.links
 
 
+async def test_a_network_change_binds_again_unless_a_connection_survives(monkeypatch):
+    monkeypatch.setattr(IrohStation, "relays", ("http://127.0.0.1:9",))
+    monkeypatch.setattr(endpoint, "_SURVIVAL_S", PATIENCE_S)
+    async with station(ALICE) as alice, station(CAROL) as carol:
+        socket, opened = alice.endpoint.transports.iroh.socket, asyncio.Event()
+        open_socket = socket.open
+
+        async def open_and_record():
+            await open_socket()
+            opened.set()
+
+        socket.open = open_and_record
+        link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
+        alice.endpoint.transports.rerouted()
+        for _ in range(10):
+            assert await link.ping(PATIENCE_S)
+        assert not opened.is_set()
+        link.close()
+        alice.endpoint.transports.rerouted()
+        await asyncio.wait_for(opened.wait(), PATIENCE_S)
+        assert (await carol.endpoint.transports.dial(socket.address, alpn=ALPN_SYNC, expect_site=ALICE.site)).live
+
+
 async def test_an_address_without_hints_gives_a_readable_error():
     async with station(ALICE) as alice, station(BOB) as bob:
-        bare = IrohAddress(bob.endpoint.transports.iroh.address.id)
+        bare = IrohAddress(bob.endpoint.transports.iroh.socket.address.id)
         with pytest.raises(TransportError, match=f"^{bare.label}: No address lookup configured$"):
             await alice.endpoint.transports.dial(bare, alpn=ALPN_SYNC, expect_site=BOB.site)
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
+import os
+import signal
 from contextlib import AsyncExitStack
 
 import pytest
@@ -71,6 +72,16 @@ async def test_a_retired_member_is_told_and_cannot_sync(open_node):
     assert await a.get(TABLE, {"id": "late"}) is None
 
 
+async def test_a_running_node_moves_with_its_rows_on_an_invite_made_offline(open_node):
+    a, b = await open_node("a"), await open_node("b")
+    await b.put(TABLE, {"id": "from b"}, {"title": "b"})
+    await a.set_online(False)
+    invite = (await a.invite()).invite
+    await a.set_online(True)
+    await b.join(invite)
+    await row_at(a, "from b")
+
+
 async def test_a_used_invite_admits_nobody(open_node, tmp_path):
     a = await open_node("a")
     invite = (await a.invite()).invite
@@ -81,25 +92,24 @@ async def test_a_used_invite_admits_nobody(open_node, tmp_path):
 
 
 async def test_killing_either_side_in_mid_transfer_loses_nothing(tmp_path):
-    rows, homes = 6000, [new_home(tmp_path / name) for name in "ab"]
+    homes = [new_home(tmp_path / name) for name in "ab"]
     async with Node(homes[0]) as founder:
         await add_notes(founder)
         await join(homes[1], (await founder.invite()).invite, name="b")
-        for first in range(0, rows, 1000):
-            await founder.import_rows(TABLE, [note(number) for number in range(first, first + 1000)])
 
-    async def received():
-        return sum(table.rows for table in await receiver.client.tables())
+    async def in_flight():
+        return (await sender.client.peers())[0].in_flight > 0
 
     async with Process(homes[0]) as sender, Process(homes[1]) as receiver:
-        for victim in (receiver, sender):
-            async with asyncio.timeout(PATIENCE_S):
-                before = await received()
-                while (count := await received()) == before < rows:  # noqa: ASYNC110
-                    await asyncio.sleep(0.002)
+        await links_to(sender.client, "b")
+        for first, victim in ((0, receiver), (1000, sender)):
+            os.kill(receiver.pid, signal.SIGSTOP)  # so that the transfer cannot finish before the kill
+            await sender.client.import_rows(TABLE, [note(number) for number in range(first, first + 1000)])
+            await eventually(in_flight)
             await victim.kill()
-            assert victim is sender or count < rows, "the transfer ended before the first kill"
+            if victim is sender:
+                os.kill(receiver.pid, signal.SIGCONT)
             await victim.start()
-        assert (await sender.client.wait(timeout_s=PATIENCE_S)).complete
-        assert await received() == rows
+            assert (await sender.client.wait(timeout_s=PATIENCE_S)).complete
+        assert [table.rows for table in await receiver.client.tables()] == [2000]
         assert await receiver.client.digest() == await sender.client.digest()

@@ -39,9 +39,9 @@ async def listen(transports: Transports, settings: NetworkSettings, iroh_port: i
 
 def publish_address(endpoint: IrohEndpoint | None, directory: IrohDirectory) -> IrohAddress | None:
     """Publish and return the endpoint's address. The last relay is kept while iroh has none, as when offline."""
-    address, last = None if endpoint is None else endpoint.address, directory.last_own_address
+    address, last = None if endpoint is None else endpoint.socket.address, directory.last_own_address
     if endpoint is not None and address is not None and not address.relay:
-        address = replace(address, relay=endpoint.likely_relay("" if last is None else last.relay))
+        address = replace(address, relay=endpoint.socket.likely_relay("" if last is None else last.relay))
     directory.publish(address)
     return address
 

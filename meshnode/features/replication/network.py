@@ -137,7 +137,7 @@ class Network:
     async def iroh_address(self) -> IrohAddress | None:
         """Return this node's iroh address, waiting briefly for its relay, or None if iroh is not enabled."""
         if self._transports.iroh is not None:
-            await self._transports.iroh.await_relay(RELAY_WAIT_S)
+            await self._transports.iroh.socket.await_relay(RELAY_WAIT_S)
         return publish_address(self._transports.iroh, self._iroh_directory)
 
     async def stop(self, code: CloseCode, reason: str) -> None:
@@ -164,7 +164,7 @@ class Network:
     @property
     def iroh_relay(self) -> str | None:
         """The relay that iroh has chosen, an empty string if it has none, or None if iroh is not enabled."""
-        return None if self._transports.iroh is None else self._transports.iroh.address.relay
+        return None if self._transports.iroh is None else self._transports.iroh.socket.address.relay
 
     @property
     def finder(self) -> PeerDiscovery:

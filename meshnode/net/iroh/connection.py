@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 
 import iroh
 
-from meshnode.errors import CloseCode
+from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import LABEL_BYTES
 from meshnode.net.iroh.library import close_info_untrusted, describe, stream_error
 from meshnode.net.iroh.liveness import Liveness
@@ -248,6 +248,8 @@ class IrohConnection:
     async def _shake_hands(self, handshake: Coroutine[None, None, None]) -> None:
         try:
             await handshake
+        except TransportError as error:
+            self._end(CloseInfo(None, str(error), local=False, unreachable=True))
         except iroh.IrohError as error:
             if self._raw is None:
                 self._end(CloseInfo(None, describe(error), local=False, unreachable=True))

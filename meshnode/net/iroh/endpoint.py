@@ -6,9 +6,9 @@ iroh authenticates endpoint ids. Each side then starts its control stream with a
 from __future__ import annotations
 
 import asyncio
+import logging
 import struct
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 
 import iroh
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -19,64 +19,50 @@ from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.record import seal_binding
 from meshnode.model.site import SiteKey
 from meshnode.model.transports import TRANSPORT_IROH
+from meshnode.net.iroh.bound_socket import IrohSocket
 from meshnode.net.iroh.connection import IrohConnection
-from meshnode.net.iroh.library import bind, relay_urls
 from meshnode.net.transport.authentication import Authenticator
 from meshnode.net.transport.binding import authenticate_binding_untrusted, spki_digest
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.link import Link
-from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import BackgroundTasks
 
 _GREETING = struct.Struct(">32sH")  # the process's instance id, and the length of the binding that follows
-_CLOSE_S = 2.0  # how long iroh may take to send its last packets
+_SURVIVAL_S = 2.0  # how long connections get to answer after a network change
+
+logger = logging.getLogger("meshnode.net")
 
 
 class IrohEndpoint:
-    """Create with `IrohEndpoint.listen`. Accepted connections become links of the authenticator."""
+    """Call `listen` first. Accepted connections become links of the authenticator."""
 
-    def __init__(
-        self, raw: iroh.Endpoint, options: IrohOptions, authenticator: Authenticator, mesh_id: bytes, key: SiteKey
-    ) -> None:
-        self._raw = raw
-        self._relays = relay_urls(options.relays)
+    def __init__(self, options: IrohOptions, authenticator: Authenticator, mesh_id: bytes, key: SiteKey) -> None:
+        self.socket = IrohSocket(options, authenticator.config.alpns, self._admit_untrusted)
         self._authenticator = authenticator
         self._mesh_id = mesh_id
-        self._id = raw.id().to_bytes()
-        self._spki = _spki_of(self._id)
+        self._spki = _spki_of(self.socket.id)
         binding = seal_binding(key, mesh_id, self._spki, 0, TRANSPORT_IROH)
         self._greeting = _GREETING.pack(authenticator.instance, len(binding)) + binding
-        self.port = int(raw.bound_sockets()[0].rpartition(":")[2])
         self._connections: dict[IrohConnection, asyncio.Task[None]] = {}
-        self._last_address = IrohAddress(self._id)  # reported after `close`
+        self._rerouted = asyncio.Event()
+        self._rebinding = asyncio.Lock()
         self._background = BackgroundTasks()
-        self._background.spawn(self._accept_all_untrusted())
 
-    @classmethod
-    async def listen(
-        cls, options: IrohOptions, authenticator: Authenticator, mesh_id: bytes, key: SiteKey
-    ) -> IrohEndpoint:
+    async def listen(self) -> None:
         """Bind and start accepting. Raises TransportError."""
-        return cls(await bind(options, authenticator.config.alpns), options, authenticator, mesh_id, key)
+        await self.socket.open()
+        if self.socket.relays:
+            self._background.spawn(self._follow_network())
 
     @property
-    def address(self) -> IrohAddress:
-        """The current address. Its relay is empty until iroh has chosen one."""
-        if self._background.stopped:
-            return self._last_address
-        own = self._raw.addr()
-        return IrohAddress.bounded(self._id, own.relay_url() or "", own.direct_addresses())
+    def port(self) -> int:
+        """The UDP port."""
+        return self.socket.port
 
-    def likely_relay(self, last: str) -> str:
-        """Return the relay that iroh is likely to choose: `last` if it is still configured, or else the first."""
-        known = last.rstrip("/") in {url.rstrip("/") for url in self._relays}
-        return last if known else next(iter(self._relays), "")
-
-    async def await_relay(self, seconds: float) -> None:
-        """Wait up to `seconds` for a relay connection, unless relays are off."""
-        if self._relays and not self._background.stopped:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await self._raw.online()
+    def rerouted(self) -> None:
+        """Handle a change of local addresses."""
+        self._rerouted.set()
 
     async def dial(
         self,
@@ -87,11 +73,12 @@ class IrohEndpoint:
         on_proven: Callable[[], None] | None = None,
     ) -> Link:
         """Connect and return the accepted link. Raises TransportError, with the close code if there was one."""
-        if self._background.stopped:
-            raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
-        connection = self._new_connection(address.label, opened_by_us=True)
-        opened = self._authenticator.expect_site(connection, expect_site, on_proven)
-        self._start(connection, self._connect(connection, address, alpn))
+        async with self._rebinding:
+            if self._background.stopped:
+                raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
+            connection = self._new_connection(address.label, opened_by_us=True)
+            opened = self._authenticator.expect_site(connection, expect_site, on_proven)
+            self._start(connection, self._connect(connection, address, alpn))
         seconds = self._authenticator.config.handshake_s
         try:
             async with asyncio.timeout(seconds):
@@ -105,30 +92,40 @@ class IrohEndpoint:
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
         """Close every link with `code`, leave the relay and release the port."""
-        if self._background.stopped:
-            return
-        self._last_address = self.address
         await self._background.stop()
+        await self._unbind(lambda connection: connection.close(code, reason))
+
+    async def _unbind(self, end: Callable[[IrohConnection], None]) -> None:
+        await self.socket.stop_accepting()
         for connection in self._connections:
-            connection.close(code, reason)
-        await asyncio.gather(*self._connections.values())
-        closing = asyncio.ensure_future(self._raw.close())
-        await asyncio.wait([closing], timeout=_CLOSE_S)
-        await cancel_and_wait(closing)
-        del self._raw  # iroh keeps its socket while the handle exists
+            end(connection)
+        if self._connections:
+            await asyncio.wait(self._connections.values())
+        await self.socket.close()
+
+    async def _follow_network(self) -> None:
+        """Bind again after a network change that no connection survived.
+
+        After a time offline, iroh would otherwise wait up to half a minute before it tries its relay again.
+        """
+        while True:
+            await self._rerouted.wait()
+            self._rerouted.clear()
+            older = [connection for connection in self._connections if connection.usable]
+            answers = await asyncio.gather(*(connection.ping(_SURVIVAL_S) for connection in older))
+            if any(answers) or any(each.usable and each not in older for each in self._connections):
+                continue
+            async with self._rebinding:
+                await self._unbind(lambda connection: connection.abandon("the network changed"))
+                try:
+                    await self.socket.open()
+                except TransportError as error:  # the next change tries again
+                    log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="binding iroh", reason=str(error))
 
     # --- Handshakes.
 
     async def _connect(self, connection: IrohConnection, address: IrohAddress, alpn: str) -> None:
-        # Without a known relay, try ours: members usually share one.
-        relay = (address.relay or self.address.relay or self._relays[0]) if self._relays else None
-        target = iroh.EndpointAddr(iroh.EndpointId.from_bytes(address.id), relay, list(address.direct))
-        await self._authenticate_untrusted(connection, await self._raw.connect(target, alpn.encode()))
-
-    async def _accept_all_untrusted(self) -> None:
-        while (incoming := await self._raw.accept_next()) is not None:
-            with suppress(iroh.IrohError):  # the dialer has already given up
-                await self._admit_untrusted(incoming)
+        await self._authenticate_untrusted(connection, await self.socket.connect(address, alpn))
 
     async def _admit_untrusted(self, incoming: iroh.Incoming) -> None:
         """Start a handshake, within the limits of profile §7.5."""
