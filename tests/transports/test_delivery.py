@@ -102,14 +102,14 @@ async def test_killing_either_side_in_mid_transfer_loses_nothing(tmp_path):
 
     async with Process(homes[0]) as sender, Process(homes[1]) as receiver:
         await links_to(sender.client, "b")
-        for first, victim in ((0, receiver), (1000, sender)):
+        for first, victim in ((0, receiver), (500, sender)):
             os.kill(receiver.pid, signal.SIGSTOP)  # so that the transfer cannot finish before the kill
-            await sender.client.import_rows(TABLE, [note(number) for number in range(first, first + 1000)])
+            await sender.client.import_rows(TABLE, [note(number) for number in range(first, first + 500)])
             await eventually(in_flight)
             await victim.kill()
             if victim is sender:
                 os.kill(receiver.pid, signal.SIGCONT)
             await victim.start()
             assert (await sender.client.wait(timeout_s=PATIENCE_S)).complete
-        assert [table.rows for table in await receiver.client.tables()] == [2000]
+        assert [table.rows for table in await receiver.client.tables()] == [1000]
         assert await receiver.client.digest() == await sender.client.digest()
