@@ -1,4 +1,4 @@
-"""A device's iroh identity, and the hints by which other devices reach it (profile §7.7, §22)."""
+"""A device's iroh identity, and the hints by which other devices reach it (profile §7.7, §23)."""
 
 from __future__ import annotations
 

@@ -34,6 +34,7 @@ FEATURE_VERIFY: Final = "verify"
 FEATURE_VOID: Final = "void"
 FEATURE_PROGRESS: Final = "progress"
 FEATURE_SCHEMA: Final = "schema"
+FEATURE_BACKLOG: Final = "backlog"
 FEATURE_IROH: Final = "iroh"
 FEATURES: Final = (
     FEATURE_DEFLATE,
@@ -44,6 +45,7 @@ FEATURES: Final = (
     FEATURE_VOID,
     FEATURE_PROGRESS,
     FEATURE_SCHEMA,
+    FEATURE_BACKLOG,
     FEATURE_IROH,
 )
 """The features that this implementation lists in its hello."""
@@ -154,6 +156,12 @@ class Progress(Frame, frozen=True, tag="progress"):
 
     have: dict[bytes, Version]
     reports: tuple[bytes, ...]
+
+
+class Pending(Frame, frozen=True, tag="backlog"):
+    """The number of events that the sender has yet to deliver, for display only (feature `backlog`)."""
+
+    events: int
 
 
 class IrohRecords(Frame, frozen=True, tag="iroh"):
@@ -333,7 +341,7 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
 
 CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd
 ControlFrame: TypeAlias = (
-    Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | IrohRecords | Request | CompareFrame | Bye
+    Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | IrohRecords | Request | CompareFrame | Bye
 )
 EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired

@@ -32,6 +32,7 @@ _MESH_KEYS: Final = (
     "indirect_before_*",
     "schema_filter_*",
     "sent_covering_*",
+    "cut_summed_to_*",
     "former_horizon_*",
     "iroh_record_*",
     meta.REWOUND_AT,

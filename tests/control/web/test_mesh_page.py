@@ -74,12 +74,12 @@ def test_connection_changes_appear_live_and_keep_focus(browser: Browser) -> None
 def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
     held = GroupView(site="ab", name="tablet", table="photos", side="ahead")
     peers = [
-        peer(0),
+        peer(0, transport="lan"),
         peer(1, behind=400),
         peer(2, linked=False, last_seen_ms=1_700_000_000_000),
         peer(3, stuck=True, note="stored delivery state cannot be read"),
         peer(4, groups_ahead=1, groups=[held]),
-        peer(5, ahead=1),
+        peer(5, ahead=1, transport="relayed"),
         *map(peer, range(6, 10)),
     ]
     node = MeshInMemory(peers, waiting={"photos": 3}, events=100)
@@ -87,7 +87,8 @@ def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
         row = {each.name: page.locator(f"#peer-{each.site}") for each in peers}
         for each in row.values():
             expect(each).to_be_in_viewport(ratio=1)
-        expect(row["lap"]).to_contain_text("up to date")
+        expect(row["lap"]).to_contain_text(re.compile(r"up to date\s*LAN"))
+        expect(row["attic"]).to_contain_text("relayed")
         expect(row["phone"]).to_contain_text(re.compile(r"offline\s*since 2023-11-1\d \d\d:\d\d"))
         expect(row["studio"]).to_contain_text(re.compile(r"stalled\s*stored delivery state cannot be read"))
         expect(row["tablet"]).to_contain_text(re.compile(r"stalled\s*3 events held for table photos"))
@@ -96,6 +97,12 @@ def test_first_screen_shows_the_state_of_each_device(browser: Browser) -> None:
         expect(row["nas"]).to_contain_text(re.compile(r"syncing\s*300 sent, 100 events to send"))
         expect(row["nas"].get_by_role("progressbar")).to_have_js_property("position", 0.75)
         expect(row["attic"]).to_contain_text("50 new events so far")
+        for left, shown in (
+            (800, "800 events to receive (0% done)"),
+            (200, "200 events to receive (75% done)"),
+        ):
+            node.changed(0, incoming=left)
+            expect(row[peers[0].name]).to_contain_text(shown)
 
 
 def test_sync_is_requested_by_keyboard(browser: Browser) -> None:

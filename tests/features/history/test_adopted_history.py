@@ -66,6 +66,9 @@ async def test_a_revert_says_when_the_file_must_hide_a_row(app, clock):
     report = await node.revert("lists", {"id": 1}, to_ms=then)
     assert "hides 1 more row" in report.warnings[0]
     assert (await node.run_query("SELECT count(*) AS n FROM lists")).rows == [{"n": 2}]
+    (shown,) = [page async for page in node.find_rows("lists", hidden=False)]
+    assert [row.flat() for row in shown.rows] == (await node.run_query("SELECT * FROM lists ORDER BY id")).rows
+    assert "left out 1 row" in shown.warnings[0]
 
 
 async def test_a_revert_across_a_migration_keeps_renamed_and_added_columns_valid(app, clock):
@@ -75,3 +78,12 @@ async def test_a_revert_across_a_migration_keeps_renamed_and_added_columns_valid
     await sql("UPDATE items SET text = 'oops', done = 1 WHERE id = 1; DELETE FROM items WHERE id = 2")
     await node.revert("items", to_ms=then)
     assert await sql("SELECT * FROM items") == [(1, 1, "milk", 0), (2, 2, "report", 0)]
+
+
+async def test_values_that_a_migration_rewrote_are_not_reverted(app, clock):
+    node, sql = app
+    then = await mark(node, clock)
+    await sql("BEGIN; UPDATE items SET title = upper(title); PRAGMA user_version = 2; COMMIT")
+    report = await node.revert("items", to_ms=then)
+    assert (report.changed, report.skipped, "migration" in report.warnings[0]) == (0, 2, True)
+    assert await sql("SELECT title FROM items") == [("MILK",), ("REPORT",)]
