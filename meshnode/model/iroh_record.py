@@ -1,4 +1,4 @@
-"""A site's signed statement of its iroh address (profile §22)."""
+"""A site's signed statement of its iroh address (profile §23)."""
 
 from __future__ import annotations
 

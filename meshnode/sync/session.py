@@ -259,13 +259,13 @@ class Session:
         """Send progress reports, if the peer agreed to the feature."""
         return [control_message(message)] if FEATURE_PROGRESS in self._features and not self._closed else []
 
-    def iroh_records(self, message: IrohRecords) -> list[Effect]:
-        """Send iroh records, if the peer agreed to the feature."""
-        return [control_message(message)] if FEATURE_IROH in self._features and not self._closed else []
-
     def pending(self, events: int) -> list[Effect]:
         """Tell the peer how many events remain to be sent, if it agreed to the feature."""
         return [control_message(Pending(events))] if FEATURE_BACKLOG in self._features and not self._closed else []
+
+    def iroh_records(self, message: IrohRecords) -> list[Effect]:
+        """Send iroh records, if the peer agreed to the feature."""
+        return [control_message(message)] if FEATURE_IROH in self._features and not self._closed else []
 
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Allow or pause publishing. A node that may be a duplicate must not publish (profile §8)."""
@@ -367,10 +367,10 @@ class Session:
                 self._sending().linked_to(frozenset(message.sites))
             case Progress():
                 return [PeerProgress(message)]
-            case IrohRecords():
-                return [PeerIrohRecords(message)]
             case Pending():
                 self.incoming = message.events
+            case IrohRecords():
+                return [PeerIrohRecords(message)]
             case Bye():
                 self._leaving = True
                 return [PeerBye(message.code, message.reason)]

@@ -202,10 +202,10 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
-    frames.FEATURE_IROH: {"iroh": field_decoder.struct(frames.IrohRecords, {"records": _byte_strings(IROH_RECORDS)})},
     frames.FEATURE_BACKLOG: {
         "backlog": field_decoder.struct(frames.Pending, {"events": field_decoder.unsigned(0, COUNTER_MAX)})
     },
+    frames.FEATURE_IROH: {"iroh": field_decoder.struct(frames.IrohRecords, {"records": _byte_strings(IROH_RECORDS)})},
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),

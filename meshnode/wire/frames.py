@@ -34,9 +34,9 @@ FEATURE_VERIFY: Final = "verify"
 FEATURE_VOID: Final = "void"
 FEATURE_PROGRESS: Final = "progress"
 FEATURE_SCHEMA: Final = "schema"
-FEATURE_BLOBS: Final = "blobs"
-FEATURE_IROH: Final = "iroh"
 FEATURE_BACKLOG: Final = "backlog"
+FEATURE_IROH: Final = "iroh"
+FEATURE_BLOBS: Final = "blobs"
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -46,9 +46,9 @@ FEATURES: Final = (
     FEATURE_VOID,
     FEATURE_PROGRESS,
     FEATURE_SCHEMA,
-    FEATURE_BLOBS,
-    FEATURE_IROH,
     FEATURE_BACKLOG,
+    FEATURE_IROH,
+    FEATURE_BLOBS,
 )
 """The features that this implementation lists in its hello."""
 
@@ -160,16 +160,16 @@ class Progress(Frame, frozen=True, tag="progress"):
     reports: tuple[bytes, ...]
 
 
-class IrohRecords(Frame, frozen=True, tag="iroh"):
-    """Members' signed iroh addresses that the peer may lack (feature `iroh`)."""
-
-    records: tuple[bytes, ...]
-
-
 class Pending(Frame, frozen=True, tag="backlog"):
     """The number of events that the sender has yet to deliver, for display only (feature `backlog`)."""
 
     events: int
+
+
+class IrohRecords(Frame, frozen=True, tag="iroh"):
+    """Members' signed iroh addresses that the peer may lack (feature `iroh`)."""
+
+    records: tuple[bytes, ...]
 
 
 class Compare(Frame, frozen=True, tag="compare"):

@@ -1,4 +1,4 @@
-"""Store each member's newest iroh record, and this device's iroh port, in `meshnode_meta` (profile §22)."""
+"""Store each member's newest iroh record, and this device's iroh port, in `meshnode_meta` (profile §23)."""
 
 from __future__ import annotations
 
