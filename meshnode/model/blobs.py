@@ -133,13 +133,15 @@ class Attachment:
         fits = len(found[3].encode()) <= ATTACHMENT_NAME_BYTES
         return cls(found[1], int(found[2]), found[3]) if fits else None
 
-    @property
-    def blob(self) -> Blob:
-        """The content's address."""
-        return Blob(bytes.fromhex(self.hash), self.size)
-
     def __str__(self) -> str:
         return f"{_ATTACHMENT_PREFIX}{self.hash}:{self.size}:{self.name}"
+
+
+def blob_of(reference: LargeValue | Attachment) -> Blob:
+    """Return the address of the content that a reference stands for."""
+    if isinstance(reference, Attachment):
+        return Blob(bytes.fromhex(reference.hash), reference.size)
+    return reference.blob
 
 
 def reference_in(value: object) -> LargeValue | Attachment | None:

@@ -33,6 +33,7 @@ TINY = Plan(
     idle_peers=2,
     starts=1,
     growth_events=0,
+    attachment_bytes=6_000_000,
 )
 
 
@@ -88,6 +89,12 @@ async def test_multi_peer_scenarios(tmp_path: Path) -> None:
 async def test_a_bulk_stream(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "goodput")
     assert positive(found.goodput)
+
+
+async def test_an_attachment(tmp_path: Path) -> None:
+    found = await found_by(tmp_path, "attachment")
+    assert found.attachment is not None
+    assert found.attachment.mb_per_s > 0
 
 
 async def test_cancelled_startup_stops_the_node(tmp_path: Path) -> None:

@@ -209,6 +209,14 @@ async def test_embedding(desk):
     assert await desk.python("docs/memory.md") == blocks("docs/memory.md", "text")
 
 
+async def test_attachments(desk):
+    await desk.run("meshnode", "init")
+    assert await desk.python("docs/attachments.md") == ["not really a JPEG\n"]
+    (desk.home.parent / "beach.jpg").write_bytes(b"sand")
+    await desk.console("".join(blocks("docs/attachments.md", "console")))
+    assert (desk.home.parent / "copy.jpg").read_bytes() == b"sand"
+
+
 async def test_control_api_and_attaching(desk):
     await desk.console("$ meshnode up &\n$ meshnode table add notes --key id:TEXT --column title:TEXT")
     for page in ("docs/control-api.md", "docs/attaching.md"):

@@ -16,7 +16,7 @@ from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
-from meshnode.model.blobs import LargeValue
+from meshnode.model.blobs import LargeValue, blob_of
 from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
 from meshnode.model.event import Cell, Event, KeyValue, author_event
 from meshnode.model.formatting import key_text, quoted
@@ -183,7 +183,7 @@ def _store_within_quota(tx: Tx, value: str | bytes) -> LargeValue:
 def _check_references(tx: Tx, event: Event) -> None:
     """Raise NotFoundError for a large value without content, or an attachment that this device has not heard of."""
     for name, each in event.references().items():
-        found = content.find(tx, each.blob)
+        found = content.find(tx, blob_of(each))
         if found is None or (found.missing and isinstance(each, LargeValue)):
             raise NotFoundError(
                 f"column {quoted(name)} of table {event.table!r} refers to content that this device does not have: "

@@ -15,7 +15,7 @@ from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.blobs import reference_in
+from meshnode.model.blobs import blob_of, reference_in
 from meshnode.model.event import Event
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
@@ -143,9 +143,9 @@ class Rebuild:
 
     def _reclaim_blobs(self, tx: Tx, key_bytes: bytes, fold: RowFold) -> None:
         """Index the row's blobs again. Compaction lets go of a replaced one, which a purge can make current."""
-        current = {found.blob for found in map(reference_in, fold.values.values()) if found is not None}
+        current = {blob_of(found) for found in map(reference_in, fold.values.values()) if found is not None}
         for position, event in event_log.of_row(tx, self._destination.no, key_bytes) if current else ():
-            if current.intersection(each.blob for each in event.references().values()) - references.at(tx, position):
+            if current.intersection(map(blob_of, event.references().values())) - references.at(tx, position):
                 references.add(tx, position, self._context.sites.number(tx, event.site), self._destination.no, event)
 
     def _restater(self, tx: Tx) -> Rematerializer:

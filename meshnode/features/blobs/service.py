@@ -17,7 +17,7 @@ from meshnode.features.blobs.upload import Stream, Upload
 from meshnode.home.database_file import open_input
 from meshnode.home.output_file import OutputFile, check_output_path
 from meshnode.limits import ATTACHMENT_NAME_BYTES, BLOB_CHUNK_BYTES
-from meshnode.model.blobs import Attachment, Blob
+from meshnode.model.blobs import Attachment, Blob, blob_of
 from meshnode.model.formatting import quoted
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import content
@@ -60,7 +60,7 @@ class AttachmentService:
         self, attachment: Attachment, *, timeout_s: float = ATTACHMENT_WAIT_S
     ) -> AsyncIterator[AttachmentProgress]:
         size = _blob_of(attachment).size
-        async for stored in self._download(attachment.blob, timeout_s):
+        async for stored in self._download(blob_of(attachment), timeout_s):
             done = None if stored.missing else attachment
             yield AttachmentProgress(phase="downloading", bytes=size - stored.missing_bytes, size=size, attachment=done)
 
@@ -148,7 +148,7 @@ def _blob_of(attachment: Attachment) -> Blob:
             f"invalid attachment {quoted(attachment.name)}: it needs a hash of 64 hex digits, and a name of at most "
             f"{ATTACHMENT_NAME_BYTES} bytes without slashes or control characters"
         )
-    return attachment.blob
+    return blob_of(attachment)
 
 
 def _has_digests(tx: Tx, *, blob: Blob) -> bool:

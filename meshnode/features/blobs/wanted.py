@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshnode.api.views.common import BlobsView
-from meshnode.model.blobs import Blob, reference_in
+from meshnode.model.blobs import Blob, blob_of, reference_in
 from meshnode.model.formatting import pluralize
 from meshnode.store.blobs import references, settings, waiting_rows
 from meshnode.store.blobs.content import StoredBlob
@@ -79,7 +79,7 @@ def _is_current(tx: Tx, stored: StoredBlob) -> bool:
         return True
     states = filter(None, (row_states.get(tx, *row) for row in references.rows(tx, stored.no)))
     values = (value for state in states for value in lookup_values(tx, SiteNumbers(), state.columns).values())
-    return any(found.blob == stored.blob for found in map(reference_in, values) if found is not None)
+    return any(blob_of(found) == stored.blob for found in map(reference_in, values) if found is not None)
 
 
 def _listed(numbers: Sequence[int | None]) -> str:

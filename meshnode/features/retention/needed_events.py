@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
-from meshnode.model.blobs import Blob
+from meshnode.model.blobs import Blob, blob_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
@@ -29,8 +29,8 @@ class NeededEvents:
     def unneeded_blobs(self, event: Event) -> set[Blob]:
         """Return the blobs that only superseded cells of the next lower event refer to. Call this before `needs`."""
         cells, found = event.columns or {}, event.references()
-        needed = {each.blob for name, each in found.items() if not self._covering.supersedes(name, cells[name])}
-        return {each.blob for each in found.values()} - needed
+        needed = {blob_of(each) for name, each in found.items() if not self._covering.supersedes(name, cells[name])}
+        return {blob_of(each) for each in found.values()} - needed
 
     def needs(self, event: Event) -> bool:
         """Return whether the next lower event must be kept."""

@@ -159,15 +159,18 @@ class Sweep:
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         if gone:
             self._record_gaps(tx, entry, [gaps[position] for position in gone])
+        self._drop(tx, gone, [clocks[position] for position in gone])
+        return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+
+    def _drop(self, tx: Tx, gone: list[int], removed: list[tuple[bytes, Hlc]]) -> None:
+        """Remove the events at these positions. `removed` holds the author and HLC of each."""
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
-        removed = [clocks[position] for position in gone]
         replay_bounds.record_removed(tx, self._context.site, removed)
         clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])
         for stream in outbound_stream.streams(tx) if gone else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
-        return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
 
     def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
         """Tell the members before the first removal, and record the gaps that the next one leaves."""

@@ -11,7 +11,7 @@ CHUNKS_PER_STEP: Final = 8
 
 # The conflict ledger holds an attachment's description, and may outlive its event.
 _UNUSED: Final = """
-    kept_until_ms <= ?1 AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no)
+    kept_until_ms <= ? AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no)
     AND (hash IS NULL OR NOT EXISTS (
         SELECT 1 FROM meshnode_conflicts WHERE watched = 1 AND (
             instr(our_value, CAST(lower(hex(hash)) AS BLOB)) OR instr(their_value, CAST(lower(hex(hash)) AS BLOB)))))"""

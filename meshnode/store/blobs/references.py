@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from meshnode.model.blobs import Attachment, Blob
+from meshnode.model.blobs import Attachment, Blob, blob_of
 from meshnode.model.event import Event
 from meshnode.store.blobs import content, holders
 from meshnode.store.sqlite.database import Tx
@@ -23,7 +23,7 @@ class Reference(NamedTuple):
 def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Index an event. From now on, the log decides how long its blobs are kept."""
     for each in event.references().values():
-        number = content.expect(tx, each.blob)
+        number = content.expect(tx, blob_of(each))
         tx.execute(
             "INSERT OR IGNORE INTO meshnode_blob_refs VALUES (?, ?, ?, ?, ?)",
             (position, number, isinstance(each, Attachment), table_no, event.key_bytes),

@@ -155,6 +155,20 @@ def test_rows_are_sorted_filtered_and_exported(browser: Browser, served: Served)
         assert page.request.get(f"{served.origin}/tables/export?table=stock&format=exe").status == 400
 
 
+def test_an_attachment_is_downloaded_and_never_displayed(browser: Browser, served: Served) -> None:
+    node, content = served.node, SCRIPT.encode() * 40_000
+    served.do(node.add_table("files", {"id": "TEXT"}, {"file": "TEXT"}))
+    file = served.do(node.add_attachment(content, name="<b>é.html"))
+    served.do(node.put("files", {"id": "f"}, {"file": str(file)}))
+    with visiting(browser, served) as (page, _):
+        go(page, served, "/tables/rows?table=files")
+        with page.expect_download() as started:
+            page.get_by_role("link", name="<b>é.html").click()
+        assert started.value.suggested_filename.endswith("é.html")
+        assert started.value.path().read_bytes() == content
+        assert page.request.get(f"{served.origin}/tables/attachment?attachment=nonsense").status == 400
+
+
 def test_a_deleted_row_is_found_and_restored_after_a_preview(browser: Browser, served: Served) -> None:
     node, key = served.node, {"id": "t1"}
     served.do(node.add_table("tasks", {"id": "TEXT"}, {"title": "TEXT"}))

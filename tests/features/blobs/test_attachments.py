@@ -11,6 +11,7 @@ from meshnode import Attachment, BehindError, Node, NoRoomError, NotFoundError, 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.features.blobs import outgoing, upload
 from meshnode.limits import MIB, UNUSED_ATTACHMENT_MS
+from meshnode.model.blobs import blob_of
 from meshnode.model.scope import Scope
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import garbage
@@ -60,8 +61,8 @@ async def test_content_is_served_only_within_scope_and_class():
         (ours,), file = await notes(a), await a.add_attachment(b"secret")
 
         async def served(*scope):
-            offered = PeerFilter(Scope(scope))
-            return await a.storage.read(lambda tx: outgoing.servable(tx, file.blob, TableFilter.read(tx, offered, 0)))
+            offered, blob = PeerFilter(Scope(scope)), blob_of(file)
+            return await a.storage.read(lambda tx: outgoing.servable(tx, blob, TableFilter.read(tx, offered, 0)))
 
         assert not await served()
         await ours.upsert(Note("1", file=file))
