@@ -3,6 +3,7 @@
 import subprocess
 
 import pytest
+from support.blobs import supply
 from support.engines import members
 from support.records import site_key
 from support.working_copies import adopted, agreed, devices, sync
@@ -255,9 +256,12 @@ def test_unsyncable_values_stay_local_and_block_nothing(tmp_path):
     before = a.query(local)
     sync(a, b)
     assert [(key, sorted(columns)) for _, key, columns in a.signed()] == [
-        ("inf", ["b"]), ("text", ["b"]), ("large", ["b"]), ("two", ["a"]), ("two", ["b"]), ("last", ["a", "b"]),
+        ("inf", ["b"]), ("text", ["b"]), ("large", ["a", "b"]), ("two", ["a"]), ("two", ["b"]),
+        ("last", ["a", "b"]),
     ]  # fmt: skip
-    assert a.bench.notices()["unsyncable"].count == 4
+    assert a.bench.notices()["unsyncable"].count == 3
+    supply(b.bench.engine, bytes(1100000))
+    sync(a, b)
     b.do("UPDATE t SET b = 2")
     sync(a, b)
     assert (a.query(local), a.query("SELECT count(*) FROM t WHERE b = 2")) == (before, [(5,)])
