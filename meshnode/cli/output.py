@@ -164,13 +164,16 @@ class TableRows:
 class _PipedTable:
     """Formats one line per row, however long, for programs such as grep."""
 
+    _MOST_PADDING = 1000  # or one large value would make every line as long
+
     def __init__(self, names: Sequence[str]) -> None:
         self._header = [names]
         self._widths = [0] * len(names)
 
     def lines(self, rows: Sequence[Sequence[str]]) -> Iterator[str]:
         rows, self._header = [*self._header, *rows], []
-        self._widths = [max(width, *(len(row[at]) for row in rows)) for at, width in enumerate(self._widths)]
+        widest = (max(width, *(len(row[at]) for row in rows)) for at, width in enumerate(self._widths))
+        self._widths = [min(width, self._MOST_PADDING) for width in widest]
         for row in rows:
             yield "  ".join(f"{text:{width}}" for text, width in zip(row, self._widths, strict=True)).rstrip()
 

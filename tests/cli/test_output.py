@@ -65,3 +65,11 @@ def test_a_stream_adapts_to_wider_rows(monkeypatch: pytest.MonkeyPatch, capsys: 
 def test_a_pipe_gets_one_line_per_row(capsys: pytest.CaptureFixture[str]) -> None:
     print_table([{"id": 1, "text": "word " * 40 + "end"}, {"id": 2}])
     assert capsys.readouterr().out.splitlines() == ["id  text", "1   " + "word " * 40 + "end", "2"]
+
+
+def test_one_large_value_does_not_lengthen_other_piped_lines(capsys) -> None:
+    print_table([{"text": "x" * 100_000, "id": 1}, {"text": "y", "id": 2}])
+    _, large, small = capsys.readouterr().out.splitlines()
+    assert large.split() == ["x" * 100_000, "1"]
+    assert small.split() == ["y", "2"]
+    assert len(small) < 2000
