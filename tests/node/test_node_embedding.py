@@ -98,7 +98,7 @@ async def test_errors_of_writing_and_reading_name_what_is_wrong(tmp_path: Path) 
             with pytest.raises(UsageError):
                 await node.put(TABLE, {"id": key}, {})
         with pytest.raises(UsageError, match="1048576"):
-            await node.put(TABLE, {"id": "x"}, {"title": "x" * 2**20})
+            await node.put(TABLE, {"id": "x" * 2**20}, {"title": "x"})
         with pytest.raises(UsageError, match="nothing to write"):
             await node.import_rows(TABLE, [])
         with pytest.raises(UsageError):  # a call writes all rows or none
