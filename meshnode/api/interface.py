@@ -320,7 +320,7 @@ class Operations:
     # --- Attachments
 
     @operation("attachments", raises=(NotFoundError, NoRoomError))
-    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncIterator[AttachmentProgress]:
+    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncGenerator[AttachmentProgress]:
         """Copy a file into the blob store. Yield progress, then the attachment; iterate to the end.
 
         Write the attachment to a row within a day, or it is removed again. Raises UsageError if the file is over the

@@ -47,6 +47,7 @@ A request can be at most {BODY_BYTES} bytes. Unknown or repeated argument names 
 TAGS: Final = {
     "node": ("Status, discovery, settings and replication.", ()),
     "tables": ("Tables, rows, changes and retention.", ("tables", "table_queries", "change_feed", "retention")),
+    "attachments": ("Adding, downloading and reading attachments.", ("attachments",)),
     "apps": ("Attached apps, each of which follows and writes one schema.", ("apps",)),
     "conflicts": ("Listing and resolving conflicts.", ("conflicts", "conflict_queries")),
     "members": ("Membership (profile §9) and clock repair.", ("members", "member_queries", "clock")),
@@ -62,6 +63,7 @@ def document() -> dict[str, Any]:
     kinds = [Failure, *(each.takes for each in routes), *(each.gives for each in routes)]
     schemas_of, schemas = msgspec.json.schema_components(kinds, ref_template=REF)
     result = dict(zip([each.path for each in routes], schemas_of[1 + len(routes) :], strict=True))
+    result |= {each.path: {"$ref": REF.format(name="Bytes")} for each in routes if each.gives is bytes}  # not base64
     schemas = add_descriptions(schemas, kinds) | VALUES | {"ErrorName": _error_names()}
     schemas["Failure"]["properties"]["error"] = {"$ref": REF.format(name="ErrorName")}
     responses: dict[str, Any] = {"Failure": _failure("Any other error.", [])}

@@ -95,6 +95,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         await ask("sync-state", peer="b")
         await _rows(ask)
         await _history(ask)
+        await _attachments(ask, tmp_path)
         await _conflicts(b, ask)
         await _log(b, ask, tmp_path)
         await _settings(ask)
@@ -148,6 +149,15 @@ async def _history(ask: Asker) -> None:
     assert (await ask("run-query", sql="SELECT ? AS n", params=[1]))["rows"] == [{"n": 1}]
     preview = await ask("preview-revert", table=TABLE, key=key, to_ms=at_ms - 1, by="a")
     assert await ask("revert", table=TABLE, key=key, to_ms=at_ms - 1, previewed=preview["position"]) == preview
+
+
+async def _attachments(ask: Asker, folder: Path) -> None:
+    (folder / "photo").write_bytes(b"\xff")
+    file = (await ask("import-attachment", file=str(folder / "photo"), lines=100))[-1]["attachment"]
+    assert (await ask("fetch-attachment", attachment=file, lines=100))[-1]["attachment"] == file
+    assert await ask("read-attachment", attachment=file, lines=100) == [{"$bytes": "ff"}]
+    await ask("export-attachment", attachment=file, file=str(folder / "copy"), lines=100)
+    assert (folder / "copy").read_bytes() == b"\xff"
 
 
 async def _conflicts(b: Node, ask: Asker) -> None:
