@@ -18,6 +18,8 @@ LINES: dict[str, tuple[str, ...]] = {  # one entry for every command that takes 
     "get": ("nope id=1", "notes id=1", "notes nope=1", "notes id=1 --explain"),
     "rm": ("nope id=1", "notes id=1", "notes nope=1"),
     "rows": ("nope",),
+    "history": ("nope id=1", "notes id=1", "notes nope=1"),
+    "revert": ("nope --to 2026-01-01 --yes", "notes --to 2026-01-01 --by nope --yes"),
     "evict": ("nope --before 2026-01-01",),
     "rehydrate": ("nope",),
     "compact": ("nope",),
@@ -45,7 +47,7 @@ LINES: dict[str, tuple[str, ...]] = {  # one entry for every command that takes 
     "conform": ("absent",),
 }
 NAMES_NOTHING = frozenset(("init", "up", "discover", "policy", "peers", "members", "vouch", "leave", "status")) | {
-    "clock",
+    *("clock", "query", "stop"),
     *("bench", "doctor", "metrics", "wait", "check", "demo", "nearby", "dashboard", "service", "completion", "help"),
 }
 NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # these need the network or a running node
