@@ -28,9 +28,12 @@ def run(options: argparse.Namespace) -> int:
     """Print the script, or the candidates that it requests."""
     if options.words is not None:
         from meshnode.cli.completion.words import completion_words
-        from meshnode.home.app_home import app_home
 
-        home = options.home if options.app is None else str(app_home(options.app))
+        home = options.home
+        if options.app is not None:
+            from meshnode.home.app_home import app_home
+
+            home = str(app_home(options.app))
         sys.stdout.write("".join(f"{word}\n" for word in completion_words(options.words, home)))
         return 0
     if options.shell is None:
