@@ -47,7 +47,10 @@ def preload() -> None:
     import meshnode
 
     for found in pkgutil.walk_packages(meshnode.__path__, "meshnode."):
-        if not found.name.endswith("__main__") and "._pyinstaller" not in found.name:
+        # iroh is an extra, and its library is not meant to be loaded before a fork.
+        if not found.name.endswith("__main__") and not any(
+            part in found.name for part in ("._pyinstaller", ".net.iroh.")
+        ):
             importlib.import_module(found.name)
     for name in LAZY:
         importlib.import_module(name)

@@ -12,6 +12,7 @@ from support.separate import separate
 from meshnode import Config, Node, join
 from meshnode.codec import cbor
 from meshnode.errors import ConfigError, InviteError, MalformedError, PairingError
+from meshnode.features.doctor.iroh import IrohFacts, evaluate_iroh
 from meshnode.features.pairing import invite_format
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.home.config import with_settings
@@ -117,3 +118,19 @@ async def test_an_invite_does_not_enable_iroh(tmp_path, without_extra):
     invite = replace(INVITE, expires_ms=wall_ms() + 60_000, iroh=ADDRESS)
     with pytest.raises(PairingError, match=r"tried nothing.*meshnode join --iroh"):
         await join(home, invite.text(), timeout_s=0.05)
+
+
+@pytest.mark.parametrize(
+    ("facts", "verdict", "says"),
+    [
+        (IrohFacts(False), "pass", "no outside server"),
+        (IrohFacts(True, missing="needs an extra"), "fail", "needs an extra"),
+        (IrohFacts(True, relay=""), "pass", "only direct paths"),
+        (IrohFacts(True, relays=("public",)), "pass", "not running"),
+        (IrohFacts(True, relays=("public",), relay=""), "warn", "no relay has answered"),
+    ],
+)
+def test_doctor_reports_the_state_of_iroh(facts, verdict, says):
+    (finding,) = evaluate_iroh(facts)
+    assert finding.verdict == verdict
+    assert says in finding.found

@@ -31,6 +31,10 @@ async def connected_by(node, *transports):
     await eventually(holds)
 
 
+async def has_relay(node):
+    return (await node.client.status()).iroh_relay
+
+
 async def events_received(node):
     """Count the events that arrived in full, including duplicates."""
     metrics = {metric.name: metric for metric in await node.client.metrics()}
@@ -57,6 +61,7 @@ async def test_two_nodes_behind_nat_pair_and_sync(tmp_path, kind):
                 await row_at(remote.client, "from desk")
                 await remote.client.put(TABLE, {"id": "from remote"}, {"title": "b"})
                 await row_at(desk.client, "from remote")
+                await eventually(lambda: has_relay(desk))
                 links, iroh = sorted(
                     (await desk.client.doctor(checks=["links", "iroh"])).findings,
                     key=lambda each: each.check != "links",

@@ -54,7 +54,7 @@ from meshnode.wire.stream_state import PATH, CommitResult
 
 BOOT_BYTES = 8  # profile §8.2
 REPLACED_S = 10.0  # how long a new link waits for the jobs of the link that it replaces
-RELAY_WAIT_S = 3.0  # how long an invite waits for iroh to reach a relay
+RELAY_WAIT_S = 3.0  # how long an invite waits for iroh to choose a relay
 _ITEM_HEAD = 8  # upper bound on the CBOR overhead per record, in bytes
 
 logger = logging.getLogger("meshnode.network")

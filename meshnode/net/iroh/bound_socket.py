@@ -67,8 +67,8 @@ class IrohSocket:
         return last if known else next(iter(self.relays), "")
 
     async def await_relay(self, seconds: float) -> None:
-        """Wait up to `seconds` for a relay connection, unless relays are off."""
-        if self.relays and self._raw is not None:
+        """Wait up to `seconds` for iroh to choose a relay, if it has a choice."""
+        if len(self.relays) > 1 and self._raw is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._raw.online()

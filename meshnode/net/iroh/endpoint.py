@@ -29,6 +29,7 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
 
 _GREETING = struct.Struct(">32sH")  # the process's instance id, and the length of the binding that follows
+_SETTLE_S = 0.5  # a new address usually comes before its routes
 _SURVIVAL_S = 2.0  # how long connections get to answer after a network change
 
 logger = logging.getLogger("meshnode.net")
@@ -110,6 +111,7 @@ class IrohEndpoint:
         """
         while True:
             await self._rerouted.wait()
+            await asyncio.sleep(_SETTLE_S)
             self._rerouted.clear()
             older = [connection for connection in self._connections if connection.usable]
             answers = await asyncio.gather(*(connection.ping(_SURVIVAL_S) for connection in older))
