@@ -1,6 +1,6 @@
 """The duration or size of each scenario.
 
-The quick plan divides 45 s between the scenarios and does less work on a slow machine. The full plan produces the
+The quick plan divides 60 s between the scenarios and does less work on a slow machine. The full plan produces the
 release figures from five rounds and takes half an hour.
 """
 

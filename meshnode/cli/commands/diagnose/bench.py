@@ -1,6 +1,6 @@
 """Benchmark meshnode and compare the results with this machine's raw limits (ceilings).
 
-A run takes 45 s. `--full` runs the release benchmark, with five rounds and a million events, and takes half an hour on
+A run takes 60 s. `--full` runs the release benchmark, with five rounds and a million events, and takes half an hour on
 an idle machine. The nodes run on loopback in a temporary folder; your own node and the network are not touched. Other
 load on the machine affects the results.
 
