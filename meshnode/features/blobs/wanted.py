@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshnode.api.views.common import BlobsView
-from meshnode.model.blobs import Blob, blob_of, reference_in
+from meshnode.model.blobs import Blob, LargeValue, blob_of, reference_in
 from meshnode.model.formatting import pluralize
-from meshnode.store.blobs import references, settings, waiting_rows
+from meshnode.store.blobs import content, references, settings, waiting_rows
 from meshnode.store.blobs.content import StoredBlob
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
@@ -66,7 +66,19 @@ def unfinished_reason(tx: Tx) -> str:
     if needed := needed_blobs(tx):
         size, problem = pluralize(sum(each.missing_bytes for each in needed), "byte"), _problem(needed)
         return f"{size} of large values or attachments have not arrived{f' ({problem})' if problem else ''}"
-    return "some large values are not in their rows yet" if waiting_rows.any_due(tx) else ""
+    due = waiting_rows.any_due(tx) or _withheld_rows_due(tx)
+    return "some large values are not in their rows yet" if due else ""
+
+
+def _withheld_rows_due(tx: Tx) -> bool:
+    """Return whether the content has arrived for a row that a rebuild withheld."""
+    for table_no in (each.no for each in TableNumbers().known(tx) if each.registered and each.no is not None):
+        for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1):
+            state = row_states.get(tx, table_no, key)
+            values = lookup_values(tx, SiteNumbers(), state.columns if state else {}).values()
+            if all(content.has(tx, each.blob) for each in values if type(each) is LargeValue):
+                return True
+    return False
 
 
 def _problem(blobs: Sequence[StoredBlob]) -> str:

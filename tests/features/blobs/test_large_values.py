@@ -4,9 +4,11 @@ import pytest
 from support.blobs import LARGE, Note, chunks, data, eventually, notes, notice_kinds, sql
 
 from meshnode import BehindError, NoRoomError, UsageError
+from meshnode.engine.apply import content_retry
 from meshnode.features.blobs import parts
 from meshnode.limits import MIB
 from meshnode.model import event
+from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 
@@ -202,7 +204,7 @@ async def test_history_revert_conflicts_and_collection():
         assert (await chunks(b), (await b.check()).count) == (2, 0)
 
 
-async def test_retiring_the_author_restores_the_earlier_value_and_ends_the_wait():
+async def test_retiring_the_author_restores_the_earlier_value_and_ends_the_wait(monkeypatch):
     async with LocalMesh("a", "b", "c") as mesh:
         a, b, _ = mesh
         ours, theirs = await notes(a, b)
@@ -218,7 +220,18 @@ async def test_retiring_the_author_restores_the_earlier_value_and_ends_the_wait(
         await a.retire("b", at_ms=first.hlc[0])
         await rows_wait(a, 0)
         assert [await ours.get(key) for key in "12"] == [None, None]
-        await a.set_config({"blob_quota_mib": 0})
+
+        async def arrived():
+            return await sql(a, f"SELECT 1 FROM meshnode_blobs WHERE hash = x'{earlier}' AND NOT missing")
+
+        earlier = LargeValue.of(data(1)).blob.hash.hex()
+        with monkeypatch.context() as patch:
+            patch.setattr(content_retry, "step", lambda _context, _tx: False)
+            await a.set_config({"blob_quota_mib": 0})
+            await eventually(arrived)
+            with pytest.raises(BehindError, match="not in their rows yet"):
+                await a.wait_synced("c", timeout_s=0.3)
+        await ours.upsert(Note("3"))  # wakes the writer
         await a.wait_synced("c")
         assert [await ours.get(key) for key in "12"] == [Note("1", data=data(1)), None]
         await a.compact()
