@@ -33,7 +33,7 @@ TINY = Plan(
     idle_peers=2,
     starts=1,
     growth_events=0,
-    attachment_bytes=6_000_000,
+    attachment_bytes=2_500_000,
 )
 
 

@@ -17,6 +17,13 @@ LINES: dict[str, tuple[str, ...]] = {  # one entry for every command that takes 
     "put": ("nope id=1", "notes id=1 nope=1"),
     "get": ("nope id=1", "notes id=1", "notes nope=1", "notes id=1 --explain"),
     "rm": ("nope id=1", "notes id=1", "notes nope=1"),
+    "attachment": (
+        "add nope n id=1 --file there.csv",
+        "add notes nope id=1 --file there.csv",
+        "add notes n id=1 --file absent",
+        "get notes n id=1 --file out",
+        "fetch nope n id=1",
+    ),
     "rows": ("nope",),
     "history": ("nope id=1", "notes id=1", "notes nope=1"),
     "revert": ("nope --to 2026-01-01 --yes", "notes --to 2026-01-01 --by nope --yes"),

@@ -53,6 +53,15 @@ async def test_paired_nodes_sync_in_both_directions_and_after_going_offline(open
     await row_at(b, "from a")
 
 
+async def test_a_large_value_travels_on_a_side_stream(open_node):
+    a = await open_node("a")
+    b = await open_node("b", a)
+    title = os.urandom(1_200_000).hex()
+    await a.put(TABLE, {"id": "large"}, {"title": title})
+    await row_at(b, "large")
+    assert (await b.get(TABLE, {"id": "large"})).columns["title"] == title
+
+
 async def test_a_retired_member_is_told_and_cannot_sync(open_node):
     a = await open_node("a")
     b = await open_node("b", a)

@@ -106,7 +106,7 @@ async def _locate(operations: Operations, options: argparse.Namespace) -> tuple[
     if others:
         raise UsageError(f"give only the key; {quoted(next(iter(others)))} is not a key column")
     if options.column not in (column.name for column in table.columns):
-        raise UsageError(f"table {table.table!r} has no column {quoted(options.column)} outside its key")
+        raise NotFoundError(f"table {table.table!r} has no column {quoted(options.column)} outside its key")
     return table.table, key
 
 
