@@ -67,9 +67,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     iroh_relays: Annotated[
         list[str], _at_start('URLs of iroh relays; "public" stands for iroh\'s public ones, and empty uses none')
     ] = msgspec.field(default_factory=lambda: [PUBLIC_RELAYS])
-    iroh_discovery: Annotated[bool, _at_start("publish and look up iroh addresses on iroh's public DNS servers")] = (
-        False
-    )
+    iroh_discovery: Annotated[bool, _at_start("publish and look up addresses on iroh's public DNS servers")] = False
     mdns_enabled: Annotated[bool, _live("announce this node and discover peers by mDNS")] = True  # NEOTH
     allow_interfaces: Annotated[
         list[str], _live("interface names or patterns to use for discovery; empty uses all physical ones")
