@@ -256,7 +256,7 @@ async def test_a_column_added_later_and_a_merged_mesh_get_their_large_values():
 async def test_export_and_import(kind, tmp_path):
     async with LocalMesh("a") as mesh:
         (a,) = mesh
-        (ours,), row = await notes(a), Note("1", data=data(1, 4 * MIB + 1), text='"x"\n' * (MIB // 3))
+        (ours,), row = await notes(a), Note("1", data=data(1, 4 * MIB + 1), text=f'"{"x" * 99}"\n' * 12_000)
         await ours.upsert(row)
         _ = [step async for step in a.export_table("notes", tmp_path / f"notes.{kind}")]
         await ours.delete("1")
