@@ -19,6 +19,7 @@ from meshnode.model.ack_ranges import AckRange, acked_by, first_acked, was_sent
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK, Relation
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.scope import Scope
+from meshnode.store.blobs import holders, references
 from meshnode.store.delivery import ack_history, bundles, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, replay_bounds
@@ -38,6 +39,7 @@ class Concurrency:
         self._positions: dict[Rank, int | None] = {}
         self._sent: dict[tuple[int, str], tuple[int, frozenset[int]]] | None = None
         self._bundled_to = 0
+        self._without_blobs: dict[bytes, bool] = {}
 
     def relation(self, entry: TableEntry, ours: Rank, theirs: Rank) -> Relation | None:
         """Return the causal relation of two events, or None if either may have been received before."""
@@ -70,6 +72,15 @@ class Concurrency:
             first is None or hlc <= first
         )
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
+
+    def ignores_blobs_of(self, ours: Rank, theirs: Rank) -> bool:
+        """Return whether our event refers to blobs and their author's release ignores such cells (profile §24)."""
+        site = theirs[SITE_OF_RANK]
+        if site not in self._without_blobs:
+            number = self._context.sites.find(self._tx, site) if references.exist(self._tx) else None
+            self._without_blobs[site] = number is not None and holders.is_unsupported(self._tx, number)
+        position = self.position(ours) if self._without_blobs[site] else None
+        return position is not None and bool(references.at(self._tx, position))
 
     def position(self, rank: Rank) -> int | None:
         """Return the log position of an event, or None if it is not in the log."""

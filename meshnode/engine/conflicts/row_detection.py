@@ -6,6 +6,7 @@
 - A later event by the other author, still concurrent with ours, replaces that author's earlier event.
 - An event whose author had seen both sides closes the conflict. This includes every local write.
 - Equal values do not conflict. The pair is still stored, because the other author's next write may differ.
+- A release without blobs never shows a large value or an attachment, so its write to that column may conflict.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
+from meshnode.model.blobs import reference_in
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
@@ -135,9 +137,12 @@ class RowConflicts:
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
         relations = {won: self._relation(won, rank) for won in set(ours.values())}
-        candidates = {name: won for name, won in ours.items() if None not in relations[won]}
+        unseen = {won for won in relations if self._evidence.ignores_blobs_of(won, rank)}
+        candidates = {name: won for name, won in ours.items() if None not in relations[won] or won in unseen}
         for name, value in lookup_values(self._tx, self._context.sites, candidates).items():
             relation, position = relations[candidates[name]]
+            if relation is None and reference_in(value) is not None:
+                relation, position = Relation.UNKNOWN, self._evidence.position(candidates[name])
             if relation is not None and position is not None:
                 mine, theirs = Side(candidates[name], value), Side(rank, columns[name])
                 self._record(DetectedConflict(name, mine, position, theirs, relation, same_value(value, theirs.value)))
@@ -161,6 +166,8 @@ class RowConflicts:
         if site == pair.theirs.site and rank <= pair.theirs.rank:
             return
         relation = self._evidence.relation(self._entry, pair.ours.rank, rank)
+        if reference_in(pair.ours.value) is not None and self._evidence.ignores_blobs_of(pair.ours.rank, rank):
+            relation = Relation.UNKNOWN if relation is Relation.SEQUENTIAL else relation
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
                 self._end(pair, OVERWRITTEN)

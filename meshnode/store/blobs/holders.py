@@ -8,7 +8,7 @@ from typing import Final
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-_SUPPORT: Final = "blob_peer_{}"  # meta key, per site number: present if the peer can receive blobs
+_SUPPORT: Final = "blob_peer_{}"  # meta key, per site number: whether the peer can receive blobs
 
 
 def add(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
@@ -30,12 +30,14 @@ def clear(tx: Tx, blob_no: int) -> None:
 
 def is_supported(tx: Tx, site_no: int) -> bool:
     """Return whether a peer could receive blobs when it was last heard from."""
-    return meta.read(tx, _SUPPORT.format(site_no)) is not None
+    return meta.read(tx, _SUPPORT.format(site_no)) == 1
+
+
+def is_unsupported(tx: Tx, site_no: int) -> bool:
+    """Return whether a peer's last hello lacked the feature. Neither function holds for an unknown peer."""
+    return meta.read(tx, _SUPPORT.format(site_no)) == 0
 
 
 def set_supported(tx: Tx, site_no: int, *, supported: bool) -> None:
     """Record whether a peer can receive blobs."""
-    if supported:
-        meta.write(tx, _SUPPORT.format(site_no), 1)
-    else:
-        meta.remove(tx, _SUPPORT.format(site_no))
+    meta.write(tx, _SUPPORT.format(site_no), int(supported))
