@@ -109,7 +109,7 @@ class ControlClient(ControlOperations):
     ) -> AsyncIterator[TableImport]:
         return super().import_table(table, str(Path(file).absolute()), options)
 
-    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncIterator[AttachmentProgress]:
+    def import_attachment(self, file: str | Path, *, name: str | None = None) -> AsyncGenerator[AttachmentProgress]:
         return super().import_attachment(str(Path(file).absolute()), name=name)
 
     def export_attachment(

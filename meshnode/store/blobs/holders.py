@@ -30,12 +30,12 @@ def clear(tx: Tx, blob_no: int) -> None:
 
 def is_supported(tx: Tx, site_no: int) -> bool:
     """Return whether a peer could receive blobs when it was last heard from."""
-    return meta.read(tx, _SUPPORT.format(site_no)) == 1
+    return bool(meta.read(tx, _SUPPORT.format(site_no)) == 1)
 
 
 def is_unsupported(tx: Tx, site_no: int) -> bool:
     """Return whether a peer's last hello lacked the feature. Neither function holds for an unknown peer."""
-    return meta.read(tx, _SUPPORT.format(site_no)) == 0
+    return bool(meta.read(tx, _SUPPORT.format(site_no)) == 0)
 
 
 def set_supported(tx: Tx, site_no: int, *, supported: bool) -> None:
