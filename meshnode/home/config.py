@@ -18,6 +18,7 @@ from meshnode.net.host.wifi_policy import WifiPolicy
 
 PORT_MAX = 65535
 REPLAY_BUDGET_DAYS = 90  # maximum (NEOTH)
+HISTORY_DAYS = 36_500  # maximum
 DISABLED = "the mesh is disabled on this device"
 ENABLE_HINT = "run `meshnode config set enabled true` and restart the node"
 SHOWN_CHARACTERS = 60  # of a value quoted in an error
@@ -93,6 +94,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     replicate_raw_ingress: Annotated[bool, _live("replicate tables of class raw")] = False  # NEOTH
     replay_budget_days: Annotated[
         int, _live("maximum age in days of raw-table events to replicate, 1 to 90; 0 means no limit")
+    ] = 0
+    history_days: Annotated[
+        int,
+        msgspec.Meta(ge=0, le=HISTORY_DAYS),
+        _live("days for which overwritten and deleted values are kept; 0 keeps them for ever"),
     ] = 0
 
 
@@ -207,6 +213,8 @@ def _errors(config: Config) -> Iterator[str]:
         yield f"max_links must be a number from 1 to {LIVE_CONNECTIONS}, not {config.max_links}"
     if not 0 <= config.replay_budget_days <= REPLAY_BUDGET_DAYS:
         yield f"replay_budget_days must be 1 to {REPLAY_BUDGET_DAYS} or 0 (no limit), not {config.replay_budget_days}"
+    if not 0 <= config.history_days <= HISTORY_DAYS:
+        yield f"history_days must be a number from 0 to {HISTORY_DAYS}, not {config.history_days}"
     yield from _ssid_errors(config.trusted_ssids)
     for pattern in config.scope:
         if (fault := _pattern_error(pattern)) is not None:

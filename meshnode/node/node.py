@@ -23,6 +23,7 @@ from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.replication.network import Network
+from meshnode.features.retention.history_limit import limit_history
 from meshnode.features.retention.maintenance import follow_purges, run_maintenance
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status.overview import SOFTWARE
@@ -283,6 +284,7 @@ class Node(LocalNode):
         work = {
             "meshnode-house": run_maintenance(storage),
             "meshnode-purges": follow_purges(storage, lambda: runtime.peers.ask(), lambda: runtime.peers.log_grew()),
+            "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.adoption.follow(),
             "meshnode-definitions": self._services.definitions.follow(),
             "meshnode-settings": self.watch_settings(),

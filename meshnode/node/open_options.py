@@ -39,6 +39,7 @@ class Settings(TypedDict, total=False):
     auto_create_tables: bool
     replicate_raw_ingress: bool
     replay_budget_days: int
+    history_days: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,12 +20,15 @@ from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import migrations
-from meshnode.store.sqlite.database import WAL_KEPT_BYTES
+from meshnode.store.sqlite.database import WAL_KEPT_BYTES, Tx
+from meshnode.store.tables import queries, row_states
 
 DISK_FULL_BYTES = 64 * MIB  # free bytes below which the next writes may fail
 DISK_LOW_BYTES = 512 * MIB  # free bytes below which doctor warns
 WAL_LONG_BYTES = 4 * WAL_KEPT_BYTES  # a larger WAL suggests that checkpoints are blocked
 QUICK_CHECK_S = 5.0  # time limit of the integrity scan
+HISTORY_EVENTS = 20_000  # a shorter log takes too little space to mention
+HISTORY_PER_ROW = 10  # events per row from which history dominates the file
 PROBLEMS = 5  # most integrity errors to report
 
 
@@ -48,6 +51,9 @@ class DatabaseFacts:
     seconds: float = 0.0
     bytes: int = 0
     lost: int = 0  # log positions whose events are missing but were not deliberately removed
+    events: int = 0
+    rows: int = 0  # including deleted ones
+    history_days: int = 0
 
 
 def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) -> DatabaseFacts:
@@ -65,7 +71,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
         with closing(file.reader(immutable=not context.running and file.stands_alone)) as reader:
             with reader.snapshot() as tx:
                 found = migrations.format_of(tx)
-                lost = event_counts.lost(tx) if found == migrations.FORMAT else 0
+                lost, events, rows = _counts(tx) if found == migrations.FORMAT else (0, 0, 0)
             problems, finished = reader.quick_check(PROBLEMS, lambda: time.monotonic() - started > seconds)
     except LockedError:
         return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
@@ -90,7 +96,16 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
         seconds=time.monotonic() - started,
         bytes=size,
         lost=lost,
+        events=events,
+        rows=rows,
+        history_days=context.config.history_days,
     )
+
+
+def _counts(tx: Tx) -> tuple[int, int, int]:
+    """Count the lost events, the applied events and the rows."""
+    events, held = queries.event_counts(tx)
+    return event_counts.lost(tx), events - held, row_states.count(tx) if events >= HISTORY_EVENTS else 0
 
 
 def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
@@ -138,6 +153,10 @@ def _contents(facts: DatabaseFacts) -> Iterator[FindingView]:
         lost = pluralize(facts.lost, "event")
         found = f"{lost} missing from the log after a manual edit or corruption; delivery is stalled there"
         yield failed(check, found, "run `meshnode check --repair` to skip them and request them from peers")
+    if not facts.history_days and facts.events >= max(HISTORY_EVENTS, HISTORY_PER_ROW * facts.rows):
+        found = f"{_described(facts)}: mostly history, with {facts.events:,} events for {pluralize(facts.rows, 'row')}"
+        todo = "to keep only recent history, run `meshnode config set history_days 90`; keep it all on one device"
+        yield warned(check, found, todo)
     if not facts.finished and not facts.problems:
         todo = f"stop the node and run `sqlite3 {facts.path} 'PRAGMA quick_check'` for a full scan"
         if facts.encrypted:

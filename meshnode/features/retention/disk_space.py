@@ -24,7 +24,14 @@ def size_on_disk(database: Path) -> int:
     return sum(file.stat().st_size for file in (database, Path(f"{database}-wal")) if file.exists())
 
 
-def shrink(context: Context, tables: Sequence[tuple[str, str]], removed_bytes: int, *, encrypted: bool) -> list[str]:
+def shrink(
+    context: Context,
+    tables: Sequence[tuple[str, str]],
+    removed_bytes: int,
+    *,
+    encrypted: bool,
+    min_gain: float = MIN_GAIN,
+) -> list[str]:
     """Trim the change feed, rewrite the file if that is worthwhile, and truncate the WAL.
 
     Return warnings instead of raising: the events are already removed, and SQLite reuses their pages in any case.
@@ -36,7 +43,7 @@ def shrink(context: Context, tables: Sequence[tuple[str, str]], removed_bytes: i
             )
             total, free = space_queries.usage(tx)
         context.db.empty_wal(READER_WAIT_MS)  # first, because a rewrite under a long reader would only grow the WAL
-        if max(free, removed_bytes) >= total * MIN_GAIN:
+        if max(free, removed_bytes) >= total * min_gain:
             _require_room(context.db.path, total - free, encrypted=encrypted)
             vacuum(context.db, context.transact)
             context.db.empty_wal(READER_WAIT_MS)

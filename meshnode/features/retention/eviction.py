@@ -9,9 +9,9 @@ winners and is later withheld returns without their values (reported as `partial
 applied again: a table or column recreated since then lacks them, and a peer's copy would be dropped as a duplicate.
 
 **Compaction** removes events that can no longer affect any row (`merge/covering_set.py` has the proof). It runs only on
-request, because it loses audit history, departs from the SSP/1 §2 duty to keep published bytes, and makes a later purge
-of revoked events (profile §9) depend on peers for the superseded values (`refetch`). A peer that resends its whole log
-brings compacted events back, which is harmless.
+request or under `history_days`, because it loses audit history, departs from the SSP/1 §2 duty to keep published bytes,
+and makes a later purge of revoked events (profile §9) depend on peers for the superseded values (`refetch`). A peer
+that resends its whole log brings compacted events back, which is harmless.
 """
 
 from __future__ import annotations
@@ -68,14 +68,18 @@ def finish_eviction(context: Context, schema: str, name: str) -> None:
         pending_evictions.finish(tx, context.tables.number(tx, _registered(context, tx, schema, name)))
 
 
-def compaction(context: Context, schema: str, name: str, unconfirmed: Hlc | None = None) -> Sweep:
-    """Return the sweep that removes a table's superseded events.
+def compaction(
+    context: Context, schema: str, name: str, unconfirmed: Hlc | None = None, before_ms: int | None = None
+) -> Sweep:
+    """Return the sweep that removes a table's superseded events, or those that were superseded before `before_ms`.
 
     Rows that this site deleted at or after `unconfirmed` keep their last values, in case a member has edited them.
     """
     with context.transaction() as tx:
         number = context.tables.number(tx, _registered(context, tx, schema, name))
-        return Sweep(context, number, lambda _event, row: not row.needed, removed_ranges.COMPACTED, unconfirmed)
+        return Sweep(
+            context, number, lambda _event, row: not row.needed, removed_ranges.COMPACTED, unconfirmed, before_ms
+        )
 
 
 def rehydrate(context: Context, schema: str, name: str) -> int:

@@ -42,7 +42,7 @@ async def run_maintenance(storage: Storage) -> None:
         try:
             due = await storage.read(erasure_due)
         except MeshError as error:
-            _log_deferred("reading the database", error)
+            log_deferred("reading the database", error)
             continue
         if due is not None and (due == EMPTY_WAL or loop.time() >= retry_at):
             await finish_erasure(storage)
@@ -55,7 +55,7 @@ async def finish_erasure(storage: Storage) -> None:
         if await storage.read(erasure_due) is not None:
             await storage.write(lambda engine: resume_erasure(engine.context, ERASURE_WAIT_MS))
     except MeshError as error:
-        _log_deferred("removing the traces of a forgotten row", error)
+        log_deferred("removing the traces of a forgotten row", error)
 
 
 async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
@@ -70,7 +70,7 @@ async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], of
                     offer()
                     followed = generation
             except MeshError as error:
-                _log_deferred("requesting history after a purge", error)
+                log_deferred("requesting history after a purge", error)
                 await asyncio.sleep(RETRY_S)
                 continue
         await changed.wait()
@@ -107,21 +107,32 @@ async def finish_evictions(storage: Storage) -> None:
             await _reclaim(storage, entry.schema, entry.name, sweep)
             await _shrink(storage, [(entry.schema, entry.name)], [sweep])
     except MeshError as error:
-        _log_deferred("eviction (resumes at the next start)", error)
+        log_deferred("eviction (resumes at the next start)", error)
 
 
 async def compact(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], table: str | None) -> RetentionReport:
     """Remove superseded events from one table, or from all, and shrink the file."""
     names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
     size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
-    sweeps = [await _compact_table(storage, read_mesh, schema, name) for schema, name in names]
+    sweeps = [await compact_table(storage, read_mesh, schema, name) for schema, name in names]
     return await _shrink(storage, names, sweeps, size_before)
 
 
-async def _compact_table(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], schema: str, name: str) -> Sweep:
+async def compact_table(
+    storage: Storage,
+    read_mesh: Callable[[Tx], MeshSnapshot],
+    schema: str,
+    name: str,
+    *,
+    before_ms: int | None = None,
+    is_cancelled: Callable[[], bool] = lambda: False,
+) -> Sweep:
+    """Remove a table's superseded events, or only those that were already superseded at `before_ms`."""
     unconfirmed = await storage.read(lambda tx: risks.first_unconfirmed(read_mesh(tx), schema, name))
-    sweep = await storage.write(lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed))
-    await _run(storage, sweep)
+    sweep = await storage.write(
+        lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed, before_ms)
+    )
+    await _run(storage, sweep, is_cancelled)
     return sweep
 
 
@@ -147,16 +158,17 @@ async def _reclaim(storage: Storage, schema: str, name: str, sweep: Sweep) -> No
     await storage.write(lambda engine: eviction.finish_eviction(engine.context, schema, name))
 
 
-async def _run(storage: Storage, sweep: Sweep) -> None:
+async def _run(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
     def step(_engine: Engine) -> bool:
         return sweep.step()
 
     try:
-        while await storage.write(step):
+        while not is_cancelled() and await storage.write(step):
             pass
     finally:
         await storage.write(lambda _engine: sweep.finish())
 
 
-def _log_deferred(work: str, error: MeshError) -> None:
+def log_deferred(work: str, error: MeshError | str) -> None:
+    """Log that background work failed and will be tried again."""
     log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))

@@ -44,10 +44,19 @@ Choice = Callable[[Event, Row], bool]
 
 
 class Sweep:
-    """One pass over a table. Call `step` until it returns False, and always call `finish`."""
+    """One pass over a table. Call `step` until it returns False, and always call `finish`.
+
+    Events dated from `before_ms` on stay and supersede nothing, so the rows of any later time can still be rebuilt.
+    """
 
     def __init__(
-        self, context: Context, table_no: int, choice: Choice, why: str, unconfirmed: Hlc | None = None
+        self,
+        context: Context,
+        table_no: int,
+        choice: Choice,
+        why: str,
+        unconfirmed: Hlc | None = None,
+        before_ms: int | None = None,
     ) -> None:
         self.events = 0
         self.bytes = 0
@@ -56,6 +65,7 @@ class Sweep:
         self._choice = choice
         self._why = why
         self._unconfirmed = unconfirmed  # see `NeededByRow`
+        self._before_ms = history_gaps.NEVER if before_ms is None else before_ms
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
@@ -124,6 +134,8 @@ class Sweep:
             if event.hlc > limit or key == self._doubtful:
                 self._doubtful = key
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
+            if event.hlc.physical >= self._before_ms:
+                continue
             if key not in withheld:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 withheld = {key: reason is not None}
@@ -153,4 +165,4 @@ class Sweep:
         latest = state.upsert or state.tombstone
         if needed or latest is None:
             return Gap(history_gaps.EVICTED_ALL, event.hlc.physical)
-        return Gap(self._why, event.hlc.physical, hlc_of_rank(latest).physical)
+        return Gap(self._why, event.hlc.physical, min(hlc_of_rank(latest).physical, self._before_ms))

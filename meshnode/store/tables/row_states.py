@@ -63,6 +63,11 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, R
     return [(key, unpack_state(state), reason) for key, state, reason in found]
 
 
+def count(tx: Tx) -> int:
+    """Count the rows of all tables, including deleted and withheld ones."""
+    return int(tx.execute("SELECT count(*) FROM meshnode_rows").fetchone()[0])
+
+
 def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
     """Return the encoded keys that follow `after`, in order."""
     found = tx.execute(
