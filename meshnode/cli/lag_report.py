@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshnode.api.views.common import GroupView, LaggingView, PeerView, Status
+from meshnode.api.views.common import CatchUpView, GroupView, LaggingView, PeerView, Status
 from meshnode.cli.output import printable
 from meshnode.model.formatting import pluralize
 
@@ -40,6 +40,7 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
 
 def own_lines(status: Status) -> Iterator[str]:
     """Yield a line for each group in which this node is behind, with the reason."""
+    yield from map(_catch_up_line, status.catching_up)
     for view in status.lagging[:_OWN_LINES]:
         gap = "nothing applied" if view.gap_ms is None else f"{span(view.gap_ms)} behind"
         yield f"this node: {_group(view)}: {gap}, {_why(view)}"
@@ -54,6 +55,16 @@ def span(ms: int) -> str:
         if ms >= length:
             return f"{ms // length} {unit}"
     return "less than 1 ms"
+
+
+def _catch_up_line(view: CatchUpView) -> str:
+    if view.phase == "state":
+        phases = (
+            f"current rows {view.percent}% ({view.done:,} of {pluralize(view.total, 'event')}), history not started"
+        )
+    else:
+        phases = f"current rows complete, history {view.percent}%"
+    return f"catching up from {printable(view.name)}: {phases}{'' if view.linked else '; not connected'}"
 
 
 def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:

@@ -100,6 +100,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         msgspec.Meta(ge=0, le=HISTORY_DAYS),
         _live("days for which overwritten and deleted values are kept; 0 keeps them for ever"),
     ] = 0
+    fetch_history: Annotated[
+        bool, _at_start("when far behind, fetch the history after the current rows; false fetches only the rows")
+    ] = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from meshnode.model.hlc import Hlc
 # Kinds of range.
 ORDERED: Final = 0  # one frame sent in log order; ORDERED and MERGED ranges are contiguous
 MERGED: Final = 1  # several ORDERED ranges, with the HLC of the latest ack
-LIVE: Final = 2  # one frame sent ahead of the backlog (profile §18)
+LIVE: Final = 2  # one frame sent ahead of the backlog (profile §18, §22)
 RESENT: Final = 3  # a resent event
 SENT: Final = 4  # sent before the stream restarted; delivery is unknown
 

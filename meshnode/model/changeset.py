@@ -46,6 +46,11 @@ def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
     return Mark(site + tag.to_bytes(3, "big"), (hlc.logical >> 1) % MAX_EVENTS, bool(hlc.logical & 1))
 
 
+def state_mark(sender: bytes) -> Mark:
+    """Return the mark that joins the current state from one peer into a single changeset (profile §22)."""
+    return Mark(sender + b"state", 0, False)
+
+
 class ChangesetClock:
     """Issues the rising clocks of one changeset, none of them below `start`."""
 

@@ -40,6 +40,7 @@ class Settings(TypedDict, total=False):
     replicate_raw_ingress: bool
     replay_budget_days: int
     history_days: int
+    fetch_history: bool
 
 
 @dataclass(frozen=True, slots=True)

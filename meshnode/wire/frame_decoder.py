@@ -141,6 +141,7 @@ def _ascending(read_item: FieldReader, most: int) -> FieldReader:
 
 
 _BATCH: Final[Mapping[str, FieldReader]] = {"epoch": _EPOCH, "no": _NUMBER, "clock": _CLOCK, "events": _events}
+_PLAIN_BATCH: Final = field_decoder.struct(frames.Batch, _BATCH)
 _ACK_FIELDS: Final[Mapping[str, FieldReader]] = {
     "epoch": _EPOCH,
     "no": _NUMBER,
@@ -159,6 +160,29 @@ _OFFER_ACK: Final = field_decoder.struct(
 def _ack(value: dict[str, Any]) -> frames.Ack:
     ack: frames.Ack = (_OFFER_ACK if "wanted" in value else _ACK)(value)
     return ack
+
+
+def _stage(value: Any) -> frames.Stage:
+    if type(value) is not str or value not in list(frames.Stage):
+        raise ProtocolError(f"not one of {', '.join(frames.Stage)}")
+    return frames.Stage(value)
+
+
+_PHASE: Final = field_decoder.struct(
+    frames.Phase,
+    {
+        "stage": _stage,
+        "until": field_decoder.hlc,
+        **dict.fromkeys(("done", "total", "thinned_ms"), field_decoder.unsigned(0, COUNTER_MAX)),
+    },
+)
+_PHASED_BATCH: Final = field_decoder.struct(frames.Batch, {**_BATCH, "phase": _PHASE})
+
+
+def _batch(value: dict[str, Any]) -> frames.Batch:
+    """Read a batch that may have the key `phase` (feature `state`)."""
+    batch: frames.Batch = (_PHASED_BATCH if "phase" in value else _PLAIN_BATCH)(value)
+    return batch
 
 
 def _report_version(value: Any) -> Version:
@@ -200,13 +224,14 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),
-    "batch": field_decoder.struct(frames.Batch, _BATCH),
+    "batch": _PLAIN_BATCH,
     "records": field_decoder.struct(
         frames.Records, {"epoch": _EPOCH, "no": _NUMBER, "records": field_decoder.byte_strings}
     ),
     "answered": field_decoder.struct(frames.Answered, {"epoch": _EPOCH, "no": _NUMBER, "id": _REQUEST_ID}),
 }
 _EVENTS_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
+    frames.FEATURE_STATE: {"batch": _batch},
     frames.FEATURE_LIVE: {"live": field_decoder.struct(frames.Live, _BATCH)},
     frames.FEATURE_OFFER: {
         "offer": field_decoder.struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted})

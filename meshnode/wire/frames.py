@@ -5,6 +5,7 @@ Decoding is in `frame_decoder.py`.
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -34,6 +35,7 @@ FEATURE_VERIFY: Final = "verify"
 FEATURE_VOID: Final = "void"
 FEATURE_PROGRESS: Final = "progress"
 FEATURE_SCHEMA: Final = "schema"
+FEATURE_STATE: Final = "state"  # current rows may be sent before their history
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -43,8 +45,12 @@ FEATURES: Final = (
     FEATURE_VOID,
     FEATURE_PROGRESS,
     FEATURE_SCHEMA,
+    FEATURE_STATE,
 )
 """The features that this implementation lists in its hello."""
+
+NO_HISTORY: Final = "no-history"
+"""Listed among the features by a node that wants a catch-up without history (feature `state`)."""
 
 WHAT_TABLE: Final = "table"
 WHAT_SITE: Final = "site"
@@ -209,6 +215,25 @@ class Open(Frame, frozen=True, tag="open"):
     next: int
 
 
+class Stage(StrEnum):
+    """The stages of a catch-up."""
+
+    STATE = "state"  # the events are out of log order
+    HISTORY = "history"
+    DONE = "done"
+    ORDERED = "ordered"  # there is no catch-up; the phase only reports `thinned_ms`
+
+
+class Phase(msgspec.Struct, frozen=True):
+    """The progress of a catch-up after a batch (feature `state`)."""
+
+    stage: Stage
+    done: int
+    total: int
+    until: Hlc  # the sender's clock when it read the current state
+    thinned_ms: int  # superseded events up to this time may never be sent; 0 if all are
+
+
 class Batch(Frame, frozen=True, tag="batch"):
     """Events in log order, with the sender's causal frontier."""
 
@@ -216,6 +241,7 @@ class Batch(Frame, frozen=True, tag="batch"):
     no: int
     clock: dict[bytes, int]
     events: list[bytes]
+    phase: Phase | None = None
 
 
 class DeflatedBatch(Frame, frozen=True, tag="batch"):
@@ -225,6 +251,7 @@ class DeflatedBatch(Frame, frozen=True, tag="batch"):
     no: int
     clock: dict[bytes, int]
     deflated: bytes
+    phase: Phase | None = None
 
 
 class Live(Frame, frozen=True, tag="live"):
@@ -337,6 +364,8 @@ def tag_of(frame: Frame | type[Frame]) -> str:
 
 def _plain(value: Any) -> Any:
     """Convert a field to CBOR-encodable types."""
+    if isinstance(value, Stage):
+        return value.value
     if isinstance(value, tuple | list):
         return [_plain(item) for item in value]
     if isinstance(value, dict):
@@ -351,7 +380,7 @@ def encode_frame(frame: Frame) -> bytes:
     fields: dict[str, Any] = {"t": tag_of(frame)}
     for name in frame.__struct_fields__:
         value = getattr(frame, name)
-        if value is None and isinstance(frame, Request | Ack):
+        if value is None and isinstance(frame, Request | Ack | Batch | DeflatedBatch):
             continue  # unused optional keys are omitted, not null
         fields[name] = value if type(value) in (bytes, str, int) else _plain(value)
     return cbor.encode(fields)

@@ -290,7 +290,9 @@ class End:
                 case Introduced(records):
                     self._introduced(records)
                 case PeerHello():
-                    self.lane = Lane(self.node.context, self.peer.site, PeerFilter(effect.scope, effect.features))
+                    self.lane = Lane(
+                        self.node.context, self.peer.site, PeerFilter.of(effect.hello, effect.scope, effect.features)
+                    )
                     with self.node.context.transaction() as tx:
                         save_hello(self.node.context, tx, effect.hello, effect.clock_offset_ms)
                     self.node.tell_links()

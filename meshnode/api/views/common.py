@@ -135,6 +135,22 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     versions: list[str] = []  # changes that wait because devices run different versions of the application
 
 
+class CatchUpView(View, frozen=True, kw_only=True):
+    """The progress of catching up from one peer, which sends the current rows first and then their history."""
+
+    site: str
+    name: str
+    linked: bool
+    phase: str  # "state" or "history"
+    done: int  # events in the phase "state"; positions of the peer's log in the phase "history"
+    total: int
+
+    @property
+    def percent(self) -> int:
+        """The completed part of the phase, from 0 to 100."""
+        return min(100 * self.done // max(self.total, 1), 100)
+
+
 class Status(View, frozen=True, kw_only=True):
     """A snapshot of a node's state."""
 
@@ -182,6 +198,7 @@ class Status(View, frozen=True, kw_only=True):
     warnings: list[str] = []  # clock and membership problems that need action (profile §9)
     lagging: list[LaggingView] = []  # the groups in which this node is furthest behind
     lagging_more: int = 0  # number omitted from `lagging`
+    catching_up: list[CatchUpView] = []
 
 
 class ColumnView(View, frozen=True, kw_only=True):

@@ -19,7 +19,8 @@ from meshnode.engine.core.signature_verification import (
     VerifiedEvent,
     verify_untrusted,
 )
-from meshnode.model.changeset import mark_of
+from meshnode.merge.rows import fold
+from meshnode.model.changeset import Mark, mark_of, state_mark
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Hlc, beyond_skew, observe_all
@@ -35,7 +36,8 @@ from meshnode.model.verdict import (
 from meshnode.store.log import event_log, held
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.wire.frames import Stage
 
 
 def commit_events(
@@ -47,13 +49,17 @@ def commit_events(
     scope: Scope,
     peer: bytes | None = None,
     whole: StreamCompleteness | None = None,
+    stage: Stage | None = None,
 ) -> list[ValidationResult]:
     """Validate and apply events in order, and return one result for each. Call within `Context.transact`.
 
     `peer` is the sender, or None for this node; unauthenticated bytes are attributed to it. If `author_stream` is set,
-    the watermarks of the sender's own groups may advance where `whole` says that they are complete.
+    the watermarks of the sender's own groups may advance where `whole` says that they are complete. `stage` is that
+    of the catch-up that brought the events.
     """
-    return Batch(context, tx, author_stream=author_stream, scope=scope, peer=peer, whole=whole).run(checked)
+    return Batch(context, tx, author_stream=author_stream, scope=scope, peer=peer, whole=whole, stage=stage).run(
+        checked
+    )
 
 
 class Batch:
@@ -68,6 +74,7 @@ class Batch:
         scope: Scope,
         peer: bytes | None,
         whole: StreamCompleteness | None = None,
+        stage: Stage | None = None,
         captured: bool = False,  # the events come from an adopted file, which needs no changeset to show them
         states_only: bool = False,  # the tables already have these values
     ) -> None:
@@ -75,6 +82,7 @@ class Batch:
         self._context = context
         self._tx = tx
         self._peer = peer
+        self._stage = stage
         self._watermarks = WatermarkTracker(context, tx, whole or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = bool(tx.adopted) and not captured
@@ -173,9 +181,20 @@ class Batch:
             (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
         for event in events if self._counts_changesets else ():
-            if mark := mark_of(event.site, event.hlc):
+            for mark in filter(None, self._marks(event, table_no)):
                 row = (table_no, event.key_bytes)
                 pending_rows.count_event(self._tx, event.site, event.hlc, mark, row, self._validator.now_ms)
+
+    def _marks(self, event: Event, table_no: int) -> list[Mark | None]:
+        """Return the changesets that an adopted file must show the event with (profile §4.6, §22)."""
+        mark = mark_of(event.site, event.hlc)
+        if self._stage is Stage.STATE and self._peer is not None:
+            return [mark, state_mark(self._peer)]
+        if self._stage is Stage.HISTORY and mark is not None:
+            state = row_states.get(self._tx, table_no, event.key_bytes)
+            if not fold(state, [(event.rank, event.columns)]).touched:
+                return []  # it changes nothing, so its row need not wait for the rest
+        return [mark]
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
         self._retain(event, signer, target)

@@ -12,7 +12,7 @@ from typing import Final
 from meshnode.engine.core.context import Context
 from meshnode.model.ack_ranges import LIVE, MERGED, ORDERED, RESENT, SENT, AckRange
 from meshnode.model.hlc import Hlc, beyond_skew
-from meshnode.store.delivery import ack_history, backfills, outbound_stream, resend_queue
+from meshnode.store.delivery import ack_history, backfills, catch_ups, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.stream_state import Settlement
@@ -22,6 +22,8 @@ _CARRYING: Final = (
     outbound_stream.EVENTS_RESENT,
     outbound_stream.LIVE,
     outbound_stream.ANSWERED,
+    outbound_stream.AHEAD,
+    outbound_stream.STATE_SENT,
 )
 
 
@@ -50,8 +52,11 @@ def record_acks(
         if row.items.kind == outbound_stream.EVENTS and row.cursor_after > end:
             ranges.append(AckRange(end + 1, row.cursor_after, whole, ORDERED))
             end = row.cursor_after
-        elif row.items.kind == outbound_stream.LIVE:
+        elif row.items.kind in outbound_stream.OVERTAKING and row.items.positions:
             ranges.append(AckRange(row.items.positions[0], row.items.positions[-1], whole, LIVE))
+        elif row.items.kind == outbound_stream.STATE_SENT and (current_to := _current_to(tx, stream)) > end:
+            ranges.append(AckRange(end + 1, current_to, hlc, MERGED))  # it outlasts the pruning of the frames' ranges
+            end = current_to
         elif row.items.kind == outbound_stream.EVENTS_RESENT and hlc is not None and not ack.dropped:
             ranges += _resent_ranges(tx, stream, row, ack, hlc)
     last = _ack_clock(settled[-1][1], now_ms)
@@ -59,6 +64,12 @@ def record_acks(
         ranges.append(AckRange(1, low - 1, last, MERGED))
     ack_history.add(tx, stream, ranges, (settled[0][0].no, settled[-1][0].no))
     return [each for each in ranges if each.hlc is not None]
+
+
+def _current_to(tx: Tx, stream: Stream) -> int:
+    """Return the log position up to which a catch-up gave the peer every event that still wins a cell, or 0."""
+    progress = catch_ups.sending(tx, stream.peer)
+    return 0 if progress is None or progress.refused or _has_pending_resends(tx, stream) else progress.last
 
 
 def _has_pending_resends(tx: Tx, stream: Stream) -> bool:

@@ -135,5 +135,5 @@ class Concurrency:
         except CorruptStateError:  # assume that everything was sent; the sender reports the damage
             return self._context.next_position, frozenset()
         passed = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
-        events = (outbound_stream.LIVE, outbound_stream.EVENTS_RESENT)
+        events = (*outbound_stream.OVERTAKING, outbound_stream.EVENTS_RESENT)
         return passed, frozenset(at for each in staged if each.items.kind in events for at in each.items.positions)

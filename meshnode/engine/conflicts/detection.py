@@ -74,7 +74,7 @@ class ConflictDetector:
         assert entry.no is not None
         contested = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
-        row = RowConflicts(self._context, self._tx, entry, before, known, evidence, local=self._local)
+        row = RowConflicts(self._context, self._tx, entry, key_bytes, before, known, evidence, local=self._local)
         for rank, columns in applied:
             row.add_event(rank, columns)
         self._keep(entry, key_bytes, row)

@@ -5,6 +5,7 @@
   delete's is None.
 - A later event by the other author, still concurrent with ours, replaces that author's earlier event.
 - An event whose author had seen both sides closes the conflict. This includes every local write.
+- An event that arrives after the write that replaced it is history, and does not conflict.
 - Equal values do not conflict. The pair is still stored, because the other author's next write may differ.
 """
 
@@ -22,6 +23,7 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import Rank
+from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.value_lookup import lookup_side, lookup_values
@@ -68,6 +70,7 @@ class RowConflicts:
         context: Context,
         tx: Tx,
         entry: TableEntry,
+        key_bytes: bytes,
         before: RowState,
         known: Iterable[Conflict],
         evidence: Concurrency,
@@ -80,6 +83,7 @@ class RowConflicts:
         self._context = context
         self._tx = tx
         self._entry = entry
+        self._key_bytes = key_bytes
         self._fold = RowFold(before)
         self._evidence = evidence
         self._own = context.site
@@ -131,7 +135,7 @@ class RowConflicts:
         values = lookup_values(self._tx, self._context.sites, own) if relation is not None else {}
         if relation is not None and position is not None and len(values) == len(own):
             ours = Side(won, None if theirs.is_write else values)
-            self._record(DetectedConflict(None, ours, position, theirs, relation))
+            self._record_unless_history(DetectedConflict(None, ours, position, theirs, relation))
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
         relations = {won: self._relation(won, rank) for won in set(ours.values())}
@@ -140,7 +144,27 @@ class RowConflicts:
             relation, position = relations[candidates[name]]
             if relation is not None and position is not None:
                 mine, theirs = Side(candidates[name], value), Side(rank, columns[name])
-                self._record(DetectedConflict(name, mine, position, theirs, relation, same_value(value, theirs.value)))
+                agreed = same_value(value, theirs.value)
+                self._record_unless_history(DetectedConflict(name, mine, position, theirs, relation, agreed))
+
+    def _record_unless_history(self, found: DetectedConflict) -> None:
+        if found.theirs.rank > found.ours.rank or not self._was_replaced(found):
+            self._record(found)
+
+    def _was_replaced(self, found: DetectedConflict) -> bool:
+        """Return whether their write was overtaken by its author's next one, or by one that we had when we wrote."""
+        theirs, arrived = found.theirs, self._evidence.position(found.theirs.rank)
+        if arrived is None or self._entry.no is None:
+            return False
+        left = (
+            {found.column} if found.column is not None else set(theirs.value if isinstance(theirs.value, dict) else ())
+        )
+        for position, event in event_log.later_of_row(self._tx, self._entry.no, self._key_bytes, theirs.rank, arrived):
+            if event.site != self._own and (event.site == theirs.site or position < found.position):
+                left.difference_update(event.columns or ())
+                if event.columns is None or (not left and (found.column is not None or theirs.is_write)):
+                    return True
+        return False
 
     def _relation(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
         """Return the causal relation and our event's log position, or (None, None) if they cannot conflict."""

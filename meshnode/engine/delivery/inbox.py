@@ -14,6 +14,7 @@ from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.delivery.catch_up_receiver import record_phase_untrusted
 from meshnode.engine.delivery.offer_reply import wanted_indexes
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.peer_cache import PeerCaches
@@ -26,7 +27,7 @@ from meshnode.store.delivery import frontier, inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import Ack, Answered, Batch, Live, Offer, Records, WatermarkEntry, encode_frame
+from meshnode.wire.frames import Ack, Answered, Batch, Live, Offer, Records, Stage, WatermarkEntry, encode_frame
 from meshnode.wire.stream_state import AdoptEpoch, CommitResult, ReceivedFrame, StoredAck
 
 
@@ -109,9 +110,9 @@ def _receive(
         return None
     repeats, fresh = parted
     work = _Work(context, tx, stream, scope, checked)
-    for kind, run in groupby(fresh, key=lambda frame: type(frame.content)):
+    for (kind, stage), run in groupby(fresh, key=_kind_of):
         if kind in (Batch, Live):
-            _commit_batches(work, list(run), author_stream=kind is Batch)
+            _commit_batches(work, list(run), stage, author_stream=kind is Batch and stage is not Stage.STATE)
         else:
             for frame in run:
                 _commit_other(work, frame)
@@ -128,6 +129,12 @@ def _receive(
         own_ahead=own_ahead_untrusted(context, tx, claims),
         own_newest=own_newest(context, tx) if work.answered else ZERO,
     )
+
+
+def _kind_of(frame: ReceivedFrame) -> tuple[type, Stage | None]:
+    """Return a frame's type, and its stage if it belongs to a catch-up."""
+    phase = frame.content.phase if isinstance(frame.content, Batch) else None
+    return type(frame.content), phase.stage if phase else None
 
 
 def _split_repeats(
@@ -147,10 +154,10 @@ def _split_repeats(
     return repeats, fresh
 
 
-def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], *, author_stream: bool) -> None:
+def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], stage: Stage | None, *, author_stream: bool) -> None:
     """Ingest consecutive batches as one, so that a row that several of them touch is written once.
 
-    Live events arrive out of order, so, like relayed events, they advance no watermark (profile §6).
+    Live events and current state arrive out of order, so, like relayed events, they advance no watermark (profile §6).
     """
     context, batches = work.context, [frame.content for frame in frames if isinstance(frame.content, Batch | Live)]
     checked: list[VerificationResult] = []
@@ -170,6 +177,7 @@ def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], *, author_stre
         scope=work.scope,
         peer=work.stream.peer,
         whole=read_completeness(work.tx, work.stream),
+        stage=stage,
     )
     if context.next_position > first:
         context.cache(PeerCaches)[work.stream.key].holds.add(first, context.next_position - 1)
@@ -180,6 +188,8 @@ def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], *, author_stre
         work.outcomes.append(_tally(work, frame, judgements, len(batch.events)))
         for site, counter in batch.clock.items():
             clock[site] = max(clock.get(site, 0), counter)
+        if isinstance(batch, Batch) and batch.phase is not None:
+            record_phase_untrusted(context, work.tx, work.stream.peer, batch.epoch, batch.phase)
     frontier.merge(work.tx, context.site, clock)
 
 

@@ -10,7 +10,7 @@ have lost them (`store/log/relay_positions.py`).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from meshnode.codec.digest import blake3_256
@@ -115,21 +115,25 @@ class OfferPlanner:
         self.cursor = self._known.cursor = position
         self.passed_held = self.passed_held or held
 
-    def take(self) -> tuple[Sequence[int], Sequence[OfferedEvent]]:
+    def take(self, skip: Callable[[int], bool] | None = None) -> tuple[Sequence[int], Sequence[OfferedEvent]]:
         """Advance the cursor and return the next offer's positions and events, in matching order. May be empty."""
         due_to = max(self._due_to, self._known.urgent_to)
         found: list[_Found] = []
         passed_bytes = 0
         upcoming = offers.foreign_after(self._tx, self.cursor, due_to, self._excluded, self._allowed)
-        for position, event in upcoming:
+        for examined, (position, event) in enumerate(upcoming, 1):
             self._pass(position, held=event is not None)
-            if event is not None and position not in self._known.holds:
+            if event is not None and position not in self._known.holds and not (skip and skip(position)):
                 passed_bytes += len(event.data)
                 short_id = blake3_256(event.data)[:OFFERED_ID_BYTES]
                 if not self._known.has(short_id):
                     site = self._context.sites.site_of(self._tx, event.site_no)
                     found.append(_Found(OfferedEvent(site, event.hlc, short_id), position))
-            if len(found) >= OFFER_EVENTS or passed_bytes > offers.SCAN_BYTES:
+            if (
+                len(found) >= OFFER_EVENTS
+                or passed_bytes > offers.SCAN_BYTES
+                or (skip and examined >= offers.SKIP_ROWS)
+            ):
                 break
         else:
             if next(offers.foreign_after(self._tx, self.cursor, due_to, self._excluded, self._allowed), None) is None:

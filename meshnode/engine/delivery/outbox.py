@@ -15,7 +15,9 @@ from meshnode.engine.conflicts.ack_tracking import record_acks
 from meshnode.engine.conflicts.confirmation import confirm_possible
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import resend_schema_records, restart_answers, stream_progress
+from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.backfill import Coverages
+from meshnode.engine.delivery.catch_up import CatchUpPlans
 from meshnode.engine.delivery.live_events import LiveCursor
 from meshnode.engine.delivery.peer_cache import PeerCache, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
@@ -23,14 +25,14 @@ from meshnode.engine.delivery.staging import FrameStager
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS, REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
-from meshnode.store.delivery import ack_history, backfills, inbound, outbound_stream, resend_queue
+from meshnode.store.delivery import ack_history, backfills, catch_ups, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.log import history_requests
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, Request, WatermarkEntry
-from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
+from meshnode.wire.stream_state import PATH, AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
 
 REPLACED_KEPT: Final = 64  # frames of earlier epochs from which a peer can still resume
 GENESIS: Final = "genesis"
@@ -79,8 +81,9 @@ def advance(
         if known and offered.offers is (outbound.offer_cursor is None):
             room = live_room = 0  # frames staged in the other offer mode must settle first
         outbound = outbound if known else _in_mode(outbound, offers=offered.offers)
-        staging = FrameStager(context, tx, stream, outbound, offered, batch=batch, linked=linked, offer_to=offer_to)
-        staging.follow(known)
+        staging = FrameStager(
+            context, tx, stream, outbound, known, offered, batch=batch, linked=linked, offer_to=offer_to
+        )
         ahead = LiveCursor(live_after, live_room)
         more, fault = _fill(context, tx, stream, staging, frames, room, ahead)
         if not known and not staging.frames and fault is None:
@@ -125,6 +128,7 @@ def _fill(
     except CorruptStateError as error:
         context.cache(Coverages).discard(tx)
         context.cache(PeerCaches).forget(stream.key)
+        context.cache(CatchUpPlans).forget(stream)
         return False, error
 
 
@@ -192,6 +196,9 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
 
 def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
     context.cache(PeerCaches).forget(stream.key)
+    context.cache(CatchUpPlans).forget(stream)
+    if stream.path == PATH and (before is None or at == GENESIS):
+        catch_ups.save_sending(tx, stream.peer, None)
     outbound = Outbound(context.env.random_bytes(EPOCH_BYTES))
     if before is None:
         return outbound
@@ -210,9 +217,11 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
 
 
 def _live_positions(staged: Sequence[StagedRow]) -> list[int]:
-    """Return the last log position of each live frame."""
+    """Return the last log position of each frame that is ahead of the cursor."""
     return [
-        each.items.positions[-1] for each in staged if each.items.kind == outbound_stream.LIVE and each.items.positions
+        each.items.positions[-1]
+        for each in staged
+        if each.items.kind in outbound_stream.OVERTAKING and each.items.positions
     ]
 
 
@@ -237,6 +246,7 @@ def _settle(
     for row, ack in matched:
         if row.items.kind == outbound_stream.LIVE:
             continue  # these events are sent again in log order
+        catch_up.settle(tx, stream, row, ack)
         resend_queue.add(tx, stream, resend_queue.kind_of(row.items), _chosen(row, ack.rejected), waiting=True)
         resend_queue.add(tx, stream, resend_queue.EVENT, _chosen(row, ack.wanted), waiting=False)
         if row.items.kind == outbound_stream.EVENTS_RESENT:

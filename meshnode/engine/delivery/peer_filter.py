@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from meshnode.model.hlc import Hlc
 from meshnode.model.policy import DAY_MS, NEVER, Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.wire.frames import FEATURE_OFFER
+from meshnode.wire.frames import FEATURE_OFFER, NO_HISTORY, Hello
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
@@ -24,6 +26,13 @@ class PeerFilter:
 
     scope: Scope = field(default_factory=Scope)
     features: frozenset[str] = frozenset()  # negotiated with the peer
+    history: bool = True  # whether it wants the history in a catch-up
+    newest: Mapping[bytes, Hlc] | None = field(default=None, compare=False)  # `max_hlc` of its hello
+
+    @classmethod
+    def of(cls, hello: Hello, scope: Scope, features: frozenset[str]) -> PeerFilter:
+        """Build the filter for an accepted hello."""
+        return cls(scope, features, NO_HISTORY not in hello.features, hello.max_hlc)
 
     @property
     def offers(self) -> bool:

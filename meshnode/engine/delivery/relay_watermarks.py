@@ -10,6 +10,7 @@ from math import inf
 
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
+from meshnode.engine.delivery import catch_up_receiver
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.delivery.outbound_stream import Stream
@@ -27,6 +28,8 @@ def apply_relay_watermarks_untrusted(
     Watermarks of non-members, of this site and of groups for which the stream is incomplete are ignored.
     """
     completeness = read_completeness(tx, stream)
+    if completeness.epoch:
+        catch_up_receiver.end_if_abandoned(tx, stream)
     groups, advanced = [], False
     for claim in claims:
         if not completeness.is_complete_for(*claim[:3]):

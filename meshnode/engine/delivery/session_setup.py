@@ -10,6 +10,8 @@ from meshnode.engine.core.missed_events import (
     request_site,
     resend_skipped_records,
 )
+from meshnode.engine.delivery import catch_up_receiver
+from meshnode.engine.delivery.catch_up import CatchUpPlans
 from meshnode.engine.delivery.outbox import reopen, stream_of
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.relay_watermarks import own_newest
@@ -23,7 +25,7 @@ from meshnode.store.log import event_log, notices
 from meshnode.store.log.watermarks import abandon_rejected, all_watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import FEATURE_VOID, Hello
+from meshnode.wire.frames import FEATURE_STATE, FEATURE_VOID, Hello
 from meshnode.wire.stream_state import LinkState, OutboundStream
 
 MAX_HLC_SITES = 1024  # sites listed in our hello, newest first; keeps the frame well below its size limit
@@ -39,6 +41,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
         context.cache(PeerCaches).forget(stream.key)
+        context.cache(CatchUpPlans).forget(stream)
         link = meta.read_counter(tx, _LINKS)
         meta.write(tx, _LINKS, link + 1)
         admitted = frontier.admit(tx, context.site, peer)
@@ -75,6 +78,8 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
         # A peer's HLC is above all its events, so it has lost any later ones that we rejected (profile §6).
         limit = future_limit(max(hello.hlc.physical, row.last_seen_ms))
         abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
+    if FEATURE_STATE not in hello.features:
+        catch_up_receiver.abandon(tx, hello.site)
     if context.membership.void_ids and FEATURE_VOID in hello.features:
         resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
     try:

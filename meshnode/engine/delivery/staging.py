@@ -1,7 +1,7 @@
 """Build and store a stream's next frames, each with the cursors that follow it (profile §8).
 
-The order is: new records, resent records, live events, queued resends, new events, offers, `answered`. An event
-therefore never overtakes the record that authorizes it.
+The order is: new records, resent records, live events, queued resends, current state, new events, offers, `answered`.
+An event therefore never overtakes the record that authorizes it.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import replace
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import backfill
 from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent, uncached_batch
+from meshnode.engine.delivery.catch_up import CatchUp
 from meshnode.engine.delivery.live_events import LiveCursor, pending_live_positions
 from meshnode.engine.delivery.offer_planner import OfferPlanner
 from meshnode.engine.delivery.peer_cache import PeerCaches
@@ -30,6 +31,7 @@ from meshnode.wire.frames import (
     DeflatedBatch,
     Live,
     Offer,
+    Phase,
     Records,
     digest,
     encode_frame,
@@ -43,6 +45,10 @@ def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilte
     return SchemaFilter(tx, context.policy, offered.scope.contains, signers)
 
 
+def _no_events() -> BatchContent:
+    return uncached_batch(offers.Offer.after(0))
+
+
 class FrameStager:
     """Stages one stream's frames within one transaction."""
 
@@ -52,6 +58,7 @@ class FrameStager:
         tx: Tx,
         stream: Stream,
         outbound: Outbound,
+        staged: Sequence[StagedRow],
         offered: PeerFilter,
         *,
         batch: int = BATCH_EVENTS,
@@ -86,8 +93,10 @@ class FrameStager:
         self._offer_to = offer_to
         self._planner: OfferPlanner | None = None
         self._slots: dict[bytes, int] | None = None
+        self._follow(staged)
+        self._catch_up = CatchUp(context, tx, stream, offered, linked, self.passed(outbound), staged)
 
-    def follow(self, staged: Sequence[StagedRow]) -> None:
+    def _follow(self, staged: Sequence[StagedRow]) -> None:
         """Continue after the frames that are in flight."""
         if staged:
             last = staged[-1]
@@ -109,7 +118,7 @@ class FrameStager:
         records = self._take(room, self._new_records, self._records_again)
         if ahead.room and (records or self._records_are_out()):
             self._stage_live(ahead)
-        events = (self._events_again, self._new_events, self._offers, self._answers)
+        events = (self._events_again, self._state, self._new_events, self._offers, self._end_history, self._answers)
         self.caught_up = records and self._take(room, *events) and not (self._offer_scan_pending or self._backfill_left)
         if self._slots is not None:
             frontier.write_local(self._tx, self._slots, self._context.site)
@@ -233,11 +242,35 @@ class FrameStager:
         self._backfill_left = backfill.step(self._context, self._tx, self._stream)
         return True
 
+    def _state(self) -> bool:
+        """Stage a catch-up's current state, which moves no cursor (profile §22)."""
+        if (report := self._catch_up.take_thinned_report()) is not None:
+            self._stage_events(outbound_stream.AHEAD, _no_events(), report)
+            return True
+        if not self._catch_up.sends_state:
+            return False
+        offer = self._catch_up.take_state(self._allowed, self._batch) if self._catch_up.gather() else None
+        if offer is not None and offer.positions:
+            self._stage_events(outbound_stream.AHEAD, uncached_batch(offer))
+        elif offer is not None and offer.exhausted:
+            self._stage_events(outbound_stream.STATE_SENT, _no_events())
+        else:
+            self._log_scan_pending = True
+        return not self._log_scan_pending
+
+    def _end_history(self) -> bool:
+        offers_left = self.offer_cursor is not None and self.offer_cursor < self._catch_up.omits_to
+        is_pending = offers_left or self._offer_in_flight or self._offer_scan_pending or self._backfill_left
+        if self._catch_up.sends_history and not is_pending:
+            self._stage_events(outbound_stream.CAUGHT_UP, _no_events())
+        return False
+
     def _new_events(self) -> bool:
-        last = self._context.next_position - 1
-        content = self._context.cache(BatchCache).events_after(
-            self._tx, self.cursor, self._stream.no, self._allowed, last, self._batch, self._carries_only
-        )
+        place = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
+        if (skip := self._catch_up.skip()) is None:
+            content = self._context.cache(BatchCache).events_after(*place, self._carries_only)
+        else:
+            content = uncached_batch(offers.events_after(*place, author_no=self._carries_only, skip=skip))
         offer = content.offer
         self.cursor = offer.scanned_to
         if offer.positions:
@@ -253,7 +286,7 @@ class FrameStager:
             self._scan_offers(planner)
         if not planner.more:
             return False
-        positions, named = planner.take()
+        positions, named = planner.take(self._catch_up.skip())
         self.offer_cursor = planner.cursor
         if positions:
             frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(named))
@@ -274,7 +307,7 @@ class FrameStager:
             cursor,
             allowed=self._allowed,
             linked=self._linked,
-            due_to=self._offer_to,
+            due_to=max(self._offer_to, self._catch_up.omits_to),
         )
         return self._planner
 
@@ -293,8 +326,8 @@ class FrameStager:
         frame = Records(epoch=self._epoch, no=self._no + 1, records=offer.data)
         self._add(Items(kind, tuple(offer.positions)), encode_frame(frame))
 
-    def _stage_events(self, kind: int, content: BatchContent) -> None:
-        offer = content.offer
+    def _stage_events(self, kind: int, content: BatchContent, phase: Phase | None = None) -> None:
+        offer, items = content.offer, Items(kind, tuple(content.offer.positions))
         if self._slots is None:
             self._slots = frontier.read(self._tx)
         clock = frontier.tick(self._slots, self._context.site)
@@ -306,14 +339,21 @@ class FrameStager:
         if kind == outbound_stream.LIVE:
             frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=offer.data))
         else:
-            frame = encode_frame(self._batch_of(clock, content))
-        self._add(Items(kind, tuple(offer.positions)), frame)
+            frame = encode_frame(self._batch_of(clock, content, phase or self._catch_up.phase(items, self._read_to)))
+        self._add(items, frame)
+        self._catch_up.note_staged(items)
 
-    def _batch_of(self, clock: dict[bytes, int], content: BatchContent) -> Batch | DeflatedBatch:
+    @property
+    def _read_to(self) -> int:
+        """The log position up to which everything is staged, apart from delayed offers."""
+        planner = self._planner
+        return min(self.cursor, planner.cursor) if planner is not None and planner.more else self.cursor
+
+    def _batch_of(self, clock: dict[bytes, int], content: BatchContent, phase: Phase | None) -> Batch | DeflatedBatch:
         deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
         if deflated is None:
-            return Batch(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data)
-        return DeflatedBatch(epoch=self._epoch, no=self._no + 1, clock=clock, deflated=deflated)
+            return Batch(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data, phase=phase)
+        return DeflatedBatch(epoch=self._epoch, no=self._no + 1, clock=clock, deflated=deflated, phase=phase)
 
     def _add(self, items: Items, cbor: bytes) -> None:
         self._no += 1

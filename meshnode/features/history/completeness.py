@@ -25,6 +25,8 @@ _CAUSES: Final = {
     history_gaps.EVICTED_ALL: "old events were evicted",
     removed_ranges.LOST: "events were lost to damage",
     history_gaps.OPTED_IN: "this device opted into the table later",
+    history_gaps.ARRIVING: "the current rows came first, and older events have not all arrived",
+    history_gaps.LEFT_OUT: "this device caught up without the full history",
     _JOINED: "this device joined later, and cannot tell whether the others had compacted their logs",
     _NOT_SYNCED: "the table was not synced yet",
 }

@@ -12,7 +12,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.progress_report import ID_BYTES, NAME_TAG_BYTES, GroupProgress, name_tag, table_tag
 from meshnode.model.scope import WILDCARD, Scope
 from meshnode.store.delivery import policies
-from meshnode.store.log import removed_ranges, watermarks
+from meshnode.store.log import history_gaps, removed_ranges, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -92,4 +92,5 @@ def _is_thinned(tx: Tx) -> bool:
     ).fetchone()
     policy_changed = policies.generation(tx) > 1  # opting in to a table fetches its state without its history
     reasons = (removed_ranges.EVICTED, removed_ranges.FORGOTTEN, removed_ranges.COMPACTED)
-    return skipped is not None or policy_changed or removed_ranges.any_of(tx, reasons)
+    left_out = history_gaps.has(tx, history_gaps.LEFT_OUT)
+    return skipped is not None or policy_changed or left_out or removed_ranges.any_of(tx, reasons)

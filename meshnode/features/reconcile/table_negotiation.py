@@ -12,7 +12,7 @@ from meshnode.limits import COMPARED_BYTES, COMPARED_COLUMNS, COMPARED_TABLES
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import policies
-from meshnode.store.log import removed_ranges
+from meshnode.store.log import history_gaps, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
@@ -114,7 +114,6 @@ def _fitting(descriptors: Sequence[TableDescriptor]) -> tuple[TableDescriptor, .
 
 
 def _is_thinned(tx: Tx) -> bool:
-    """Return whether history may be missing because of eviction, compaction or a later opt-in."""
-    return policies.generation(tx) > _FIRST_GENERATION or removed_ranges.any_of(
-        tx, (removed_ranges.EVICTED, removed_ranges.COMPACTED)
-    )
+    """Return whether history may be missing because of eviction, compaction, a later opt-in or a catch-up."""
+    never_sent = policies.generation(tx) > _FIRST_GENERATION or history_gaps.has(tx, history_gaps.LEFT_OUT)
+    return never_sent or removed_ranges.any_of(tx, (removed_ranges.EVICTED, removed_ranges.COMPACTED))

@@ -51,7 +51,7 @@ from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
-from meshnode.wire.frames import FEATURES
+from meshnode.wire.frames import FEATURES, NO_HISTORY
 from meshnode.wire.stream_state import PATH, CommitResult
 
 BOOT_BYTES = 8  # profile §8.2
@@ -313,7 +313,7 @@ class Network:
             software=self.settings.software,
             boot=self._boot,
             scope=self._storage.engine.context.policy.scope.patterns,
-            features=FEATURES,
+            features=FEATURES if self.settings.config.fetch_history else (*FEATURES, NO_HISTORY),
             introduce=() if self._is_known_to(link.site) else self._introduction,
         )
         session = Session(greeting, link.site, admitted=link.admitted)

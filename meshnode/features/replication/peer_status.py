@@ -8,7 +8,7 @@ from math import inf
 
 import msgspec
 
-from meshnode.api.views.common import BehindView, LaggingView, PeerView, WaitResult
+from meshnode.api.views.common import BehindView, CatchUpView, LaggingView, PeerView, WaitResult
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.features.progress.report_lag import ReportReader
@@ -19,7 +19,7 @@ from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.site import short_text, site_text
-from meshnode.store.delivery import peer_watermarks, peers, policies
+from meshnode.store.delivery import catch_ups, peer_watermarks, peers, policies
 from meshnode.store.delivery.backlog import Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
 from meshnode.store.log import watermarks
 from meshnode.store.log.stalled_groups import find_stalled_groups
@@ -135,6 +135,22 @@ def lagging_groups(mesh: MeshSnapshot) -> list[LaggingView]:
     return lagging_views(find_stalled_groups(mesh.tx, mesh.own), mesh.applied, mesh.told, mesh.takes, mesh.name_of)
 
 
+def catch_up_views(mesh: MeshSnapshot) -> list[CatchUpView]:
+    """Return the unfinished catch-ups from active members."""
+    return [
+        CatchUpView(
+            site=site_text(site),
+            name=mesh.name_of(site),
+            linked=mesh.heard.get(site, PeerState()).linked,
+            phase=each.phase.stage.value,
+            done=each.phase.done,
+            total=each.phase.total,
+        )
+        for site, each in catch_ups.all_receiving(mesh.tx).items()
+        if mesh.membership.retired(site) is None
+    ]
+
+
 def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> PeerView:
     tx, row, heard = mesh.tx, mesh.rows.get(member.site), mesh.heard.get(member.site, PeerState())
     note, stuck = heard.stopped or heard.note, bool(heard.stopped)
@@ -216,6 +232,7 @@ def _ahead(mesh: MeshSnapshot, site: bytes, heard: PeerState) -> int:
     if heard.awaits_backlog and not missing:  # fall back to watermarks, which a relay may have raised
         complete_to = max((hlc for group, hlc in mesh.applied.items() if group[0] == site), default=ZERO)
         missing = int(any(mesh.takes(*group[1:]) for group in later) or (heard.newest or ZERO) > complete_to)
+    missing = missing or int(catch_ups.receiving(mesh.tx, site) is not None)
     return missing + groups_rejected(mesh.tx, site)
 
 

@@ -273,7 +273,7 @@ class SessionDriver:
             self.link.close(error.code, str(error))
 
     def _on_hello(self, effect: PeerHello) -> None:
-        self.offered = PeerFilter(scope=effect.scope, features=effect.features)
+        self.offered = PeerFilter.of(effect.hello, effect.scope, effect.features)
         self.clock_offset_ms = effect.clock_offset_ms
         self.link.boot = effect.hello.boot
         self._spawn(

@@ -33,6 +33,9 @@ _KINDS: Final = {
     outbound_stream.ANSWERED: "answered",
     outbound_stream.LIVE: "live events",
     outbound_stream.OFFERED: "offered",
+    outbound_stream.AHEAD: "current state",
+    outbound_stream.STATE_SENT: "end of state",
+    outbound_stream.CAUGHT_UP: "end of history",
 }
 _ERRORS: Final = ("unreadable-state", "request-limit", "frontier-full")  # notices about the delivery to one peer
 

@@ -16,7 +16,7 @@ from meshnode.features.members.roster import membership_warnings
 from meshnode.features.mismatches.report import MISMATCHES_SHOWN, find_mismatches
 from meshnode.features.pairing import invite_management, invite_store
 from meshnode.features.replication.lag import GROUPS_SHOWN
-from meshnode.features.replication.peer_status import MeshSnapshot, lagging_groups, peer_views
+from meshnode.features.replication.peer_status import MeshSnapshot, catch_up_views, lagging_groups, peer_views
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.model.site import mesh_tag, short_text, site_text
@@ -70,6 +70,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
             *filter(None, [clock_warning(tx, mesh.membership, mesh.now_ms)]),
             *membership_warnings(home, mesh.membership, site),
         ],
+        catching_up=catch_up_views(mesh),
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
     )

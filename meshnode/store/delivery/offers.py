@@ -19,6 +19,7 @@ from meshnode.store.sqlite.u64 import from_sql
 
 SCAN_ROWS: Final = 8_192  # log rows scanned per frame; the rest wait for the next transaction
 SCAN_BYTES: Final = 16 * MIB  # the same limit for the bytes of filtered-out events
+SKIP_ROWS: Final = 2_048  # the same limit for events that a catch-up examines one by one
 
 Allowed = Callable[[int, "int | bytes"], bool]
 """Returns whether the peer may receive an event, given its table number and stored physical time."""
@@ -83,11 +84,12 @@ def events_after(
     most: int = BATCH_EVENTS,
     *,
     author_no: int | None = None,
+    skip: Callable[[int], bool] | None = None,
 ) -> Offer:
     """Return the next events for the peer, skipping its own, unresolved and filtered-out events.
 
-    `author_no` restricts the result to one author. `last` is the highest assigned log position. Raises
-    CorruptStateError if a position is missing and was not recorded as removed.
+    `author_no` restricts the result to one author, and `skip` excludes positions. `last` is the highest assigned log
+    position. Raises CorruptStateError if a position is missing and was not recorded as removed.
     """
     offer = Offer.after(position, most)
     skipped = "site_no = ?" if author_no is None else "site_no <> ?"
@@ -104,13 +106,13 @@ def events_after(
             skip_removed(tx, expected, row_position - 1)
         expected = row_position + 1
         if event is not None:
-            if not allowed(table_no, physical):
+            if not allowed(table_no, physical) or (skip is not None and skip(row_position)):
                 skipped_bytes += len(event) if type(event) is bytes else 0
             elif not offer.add(row_position, event_log.checked_bytes(row_position, event, prefix)):
                 return offer
         offer.scanned_to = row_position
         scanned += 1
-        if skipped_bytes > SCAN_BYTES:
+        if skipped_bytes > SCAN_BYTES or (skip is not None and scanned >= SKIP_ROWS):
             return offer
     offer.exhausted = scanned < SCAN_ROWS
     if offer.exhausted:
@@ -181,7 +183,8 @@ def none_after(tx: Tx, position: int, but: tuple[int, int]) -> SkippableRun | No
 
 def events_at(tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BATCH_EVENTS) -> tuple[Offer, list[int]]:
     """Return the events at `positions`, and the positions handled: included, removed or no longer allowed."""
-    offer, done = Offer.after(0, most), []
+    offer = Offer.after(0, most)
+    done: list[int] = []
     for position in positions:
         row = tx.execute(
             "SELECT table_no, physical, state, id_prefix, event FROM meshnode_log WHERE position = ?", (position,)
@@ -193,8 +196,9 @@ def events_at(tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BA
             and allowed(row[0], row[1])
             and not offer.add(position, event_log.checked_bytes(position, row[4], row[3]))
         ):
-            break
+            return offer, done
         done.append(position)
+    offer.exhausted = True
     return offer, done
 
 

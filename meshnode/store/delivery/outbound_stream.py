@@ -29,6 +29,10 @@ RECORDS_RESENT: Final = 3  # records from the resend queue
 ANSWERED: Final = 4  # the id of a request of the peer
 LIVE: Final = 5  # this node's events, sent ahead of the cursor (feature `live`)
 OFFERED: Final = 6  # offers of the events that follow the offer cursor (feature `offer`)
+AHEAD: Final = 7  # events of the current rows, sent ahead of the cursors (feature `state`)
+STATE_SENT: Final = 8  # an empty batch that follows the last of those
+CAUGHT_UP: Final = 9  # an empty batch that follows their history
+OVERTAKING: Final = (LIVE, AHEAD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,7 +304,7 @@ def unpack_items(stream: Stream, packed: object) -> Items:
     kind, body = (packed[0], packed[1:]) if type(packed) is bytes and packed else (-1, b"")
     if kind == ANSWERED and len(body) == REQUEST_ID_BYTES:
         return Items(kind, (), body)
-    if kind not in (EVENTS, RECORDS, EVENTS_RESENT, RECORDS_RESENT, LIVE, OFFERED) or len(body) % 8:
+    if kind == ANSWERED or not EVENTS <= kind <= CAUGHT_UP or len(body) % 8:
         stream.unreadable("the content of a staged frame")
     return Items(kind, struct.unpack(f">{len(body) // 8}Q", body))
 

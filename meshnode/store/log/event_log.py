@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import closing
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
-from meshnode.model.hlc import LAST, ZERO, Hlc
+from meshnode.model.hlc import LAST, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
@@ -72,6 +73,16 @@ def of_row(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, Event]]:
     return sorted((each for each in found if each[1].key_bytes == key_bytes), key=lambda each: each[1].rank)
 
 
+def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
+    """Yield the position and event of a row's events that rank above `rank` but precede a log position."""
+    from_ms = to_sql(hlc_of_rank(rank).physical)
+    with closing(row_hashes.candidates_within(tx, table_no, key_bytes, from_ms, before)) as rows:
+        for position, data in rows:
+            event = parse(data)
+            if event.key_bytes == key_bytes and event.rank > rank:
+                yield position, event
+
+
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:
     """Return `(position, bytes)` of the events with this clock and id prefix. The caller must compare them.
 
@@ -99,6 +110,34 @@ def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
         if blake3_256(event)[: len(short_id)] == short_id:
             return position
     return None
+
+
+def positions_of(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[int]:
+    """Return the positions of the events with this site, clock and id prefix, without reading the events."""
+    found = tx.execute(
+        "SELECT position FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ?",
+        (site_no, to_sql(hlc.physical), to_sql(hlc.logical), id_prefix(event_id)),
+    )
+    return [position for (position,) in found]
+
+
+def origin_of(tx: Tx, position: int) -> tuple[int, int, Hlc] | None:
+    """Return the site number, table number and clock of the event at `position`, or None if it is gone."""
+    sql = "SELECT site_no, table_no, physical, logical FROM meshnode_log WHERE position = ?"
+    row = tx.execute(sql, (position,)).fetchone()
+    if row is not None and not all(type(part) in (int, bytes) for part in row):
+        unreadable(position)
+    return None if row is None else (row[0], row[1], Hlc(from_sql(row[2]), from_sql(row[3])))
+
+
+def has_between(tx: Tx, site_no: int, above: Hlc, until_ms: int, after_position: int) -> bool:
+    """Return whether the site has an event after a log position whose clock is in `(above, until_ms]`."""
+    found = tx.execute(
+        "SELECT 1 FROM meshnode_log WHERE site_no = ? AND (physical, logical) > (?, ?) AND physical <= ?"
+        " AND +position > ? LIMIT 1",
+        (site_no, *map(to_sql, (*above, until_ms)), after_position),
+    )
+    return found.fetchone() is not None
 
 
 def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:

@@ -6,7 +6,7 @@ from typing import Final
 
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store.log import removed_ranges
+from meshnode.store.log import history_gaps, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -28,6 +28,8 @@ def cause(tx: Tx, membership: Membership, own: bytes, since_ms: int) -> str:
     for why, text in _REMOVALS:
         if removed_ranges.any_of(tx, (why,)):
             return text
+    if history_gaps.has(tx, history_gaps.LEFT_OUT):
+        return "it caught up without the full history"
     if meta.read_counter(tx, meta.POLICY_GENERATION) > 1:
         return "tables that it opted into came without their history"
     member = membership.by_site.get(own)

@@ -13,6 +13,8 @@ NEVER: Final = 2**63 - 1
 # Reasons, besides those in `removed_ranges`.
 EVICTED_ALL: Final = "evicted all"
 OPTED_IN: Final = "opted in"
+ARRIVING: Final = "arriving"  # a catch-up has sent current state, and the history is still to come
+LEFT_OUT: Final = "left out"  # a peer sent a backlog without all its history
 
 
 class Gap(NamedTuple):
@@ -40,6 +42,26 @@ def of_table(tx: Tx, table_no: int) -> list[Gap]:
         (ALL_TABLES, table_no),
     )
     return [Gap(*row) for row in found]
+
+
+def remove(tx: Tx, reason: str) -> None:
+    """Remove the gaps with this reason, which have been filled."""
+    tx.execute("DELETE FROM meshnode_history_gaps WHERE reason = ?", (reason,))
+
+
+def has(tx: Tx, reason: str) -> bool:
+    """Return whether any table has a gap with this reason."""
+    return tx.execute("SELECT 1 FROM meshnode_history_gaps WHERE reason = ? LIMIT 1", (reason,)).fetchone() is not None
+
+
+def thinned_until(tx: Tx) -> int:
+    """Return the time up to which superseded events of any table were dropped or left out, or 0."""
+    found = tx.execute(
+        "SELECT max(CASE exact_from_ms WHEN ? THEN until_ms ELSE exact_from_ms END) FROM meshnode_history_gaps"
+        " WHERE reason IN (?, ?, ?)",
+        (NEVER, removed_ranges.COMPACTED, removed_ranges.EVICTED, LEFT_OUT),
+    )
+    return int(found.fetchone()[0] or 0)
 
 
 def record_loss(tx: Tx, until_ms: int) -> None:

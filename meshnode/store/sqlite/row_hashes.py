@@ -6,6 +6,7 @@ is. A lookup takes one seek per range. Hashes can collide, so callers compare th
 
 from __future__ import annotations
 
+import sqlite3
 import zlib
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -56,6 +57,12 @@ def build(tx: Tx) -> None:
 def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes]]:
     """Return the position and bytes of a row's events, and of any whose hash is the same."""
     return tx.execute(_CANDIDATES, (_hash(table_no, key_bytes), table_no)).fetchall()  # type: ignore[no-any-return]
+
+
+def candidates_within(tx: Tx, table_no: int, key_bytes: bytes, from_ms: int | bytes, before: int) -> sqlite3.Cursor:
+    """Select lazily those `candidates` that are dated from `from_ms` on and precede a log position."""
+    sql = f"{_CANDIDATES} WHERE entry.position < ? AND physical >= ?"
+    return tx.execute(sql, (_hash(table_no, key_bytes), table_no, before, from_ms))  # type: ignore[no-any-return]
 
 
 def _entries(rows: Iterable[tuple[int, object, object]]) -> Iterator[tuple[int, int, int]]:

@@ -60,6 +60,12 @@ def incomplete_changesets(tx: Tx) -> list[tuple[bytes, bytes, int]]:
     return list(tx.execute("SELECT id, newest, seen_ms FROM meshnode_changesets"))
 
 
+def lacks_end(tx: Tx, changeset: bytes) -> bool:
+    """Return whether the last event of an incomplete changeset is among those that are missing."""
+    sql = "SELECT 1 FROM meshnode_changesets WHERE id = ? AND total IS NULL"
+    return tx.execute(sql, (changeset,)).fetchone() is not None
+
+
 def end_changeset(tx: Tx, changeset: bytes) -> None:
     """Stop waiting for a changeset's events."""
     tx.execute("DELETE FROM meshnode_changesets WHERE id = ?", (changeset,))

@@ -63,6 +63,15 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, R
     return [(key, unpack_state(state), reason) for key, state, reason in found]
 
 
+def page_of_all(tx: Tx, after: tuple[int, bytes], limit: int) -> list[tuple[int, bytes, bytes]]:
+    """Return `(table, key, packed state)` for the rows of all tables that follow a table number and key."""
+    found = tx.execute(
+        "SELECT table_no, key, state FROM meshnode_rows WHERE (table_no, key) > (?, ?) ORDER BY table_no, key LIMIT ?",
+        (*after, limit),
+    )
+    return list(found)
+
+
 def count(tx: Tx) -> int:
     """Count the rows of all tables, including deleted and withheld ones."""
     return int(tx.execute("SELECT count(*) FROM meshnode_rows").fetchone()[0])

@@ -63,7 +63,7 @@ def settled(status: Status) -> Status:
         return status
     even = {"behind": 0, "ahead": 0, "groups_behind": 0, "groups_ahead": 0}
     peers = [msgspec.structs.replace(peer, **even) for peer in status.peers]
-    return msgspec.structs.replace(status, peers=peers, lagging=[])
+    return msgspec.structs.replace(status, peers=peers, lagging=[], catching_up=[])
 
 
 def attention_of(status: Status) -> Iterator[Attention]:
@@ -86,6 +86,9 @@ def attention_of(status: Status) -> Iterator[Attention]:
         yield Attention("warn", "This node was set offline." if status.enabled else "The mesh is disabled in Settings.")
     if status.discovery not in ("on", "off"):
         yield Attention("warn", f"Discovery: {status.discovery}")
+    for each in status.catching_up:
+        part = "the current rows" if each.phase == "state" else "history; the rows are current"
+        yield Attention("info", f"Catching up from {shown(each.name, 40)}: {each.percent}% of {part}.")
     for group in status.lagging:
         yield Attention("info", _lagging_text(group))
     if status.restart_required:

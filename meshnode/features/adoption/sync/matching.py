@@ -26,7 +26,7 @@ from meshnode.features.adoption.sync.capture import is_trackable, mesh_key, new_
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
-from meshnode.store.log import removed_ranges
+from meshnode.store.log import history_gaps, removed_ranges
 from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
@@ -76,7 +76,9 @@ class Matcher:
     def finish(self, workspace: Workspace) -> None:
         """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
         tx, table = workspace.tx, self._table
-        thinned = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
+        thinned = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED)) or any(
+            history_gaps.has(tx, reason) for reason in (history_gaps.LEFT_OUT, history_gaps.ARRIVING)
+        )
         for key, events in whole_rows.histories(tx, table.no, list(self._doubts)):
             doubt, base, stored = self._doubts[key], base_rows.get(tx, (table.no, key)), store_rows.load(tx, table, key)
             if base is None or base.unsigned is None or stored is None:

@@ -1,0 +1,261 @@
+"""Send a peer that is far behind the current rows first, and then their history (profile §22, feature `state`).
+
+Like live events, the current state goes ahead of the cursors without moving them. The stream then reads the log in
+order as usual, and only skips what went ahead on this connection, or history that the peer declined.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
+from meshnode.engine.delivery.current_state import StateScan, Superseded
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.limits import CATCH_UP_ADOPTED_ROWS, CATCH_UP_BACKLOG
+from meshnode.model.changeset import mark_of
+from meshnode.model.hlc import ZERO
+from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_queue
+from meshnode.store.delivery.backlog import events_open
+from meshnode.store.delivery.catch_ups import Sending
+from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
+from meshnode.store.log import event_counts, event_log, history_gaps
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+from meshnode.wire.frames import FEATURE_STATE, Phase, Stage
+from meshnode.wire.stream_state import Settlement
+
+HISTORY_SHARE: Final = 4  # a catch-up pays off if one in this many events of the backlog may be history
+ROWS_PER_EVENT: Final = 16  # reading this many row states costs about as much as delivering one event
+
+_KINDS: Final = (outbound_stream.AHEAD, outbound_stream.STATE_SENT, outbound_stream.CAUGHT_UP)
+
+
+class _Plan:
+    """What one connection sends ahead. Losing it only repeats events."""
+
+    def __init__(self) -> None:
+        self.is_active = False
+        self.scan: StateScan | None = None
+        self.examined_to = 0  # the scan's positions up to here were staged, or dropped from it
+        self.left = 0  # how many remain
+        self.thinned_ms = 0  # to be reported by itself, because there is no catch-up
+
+
+class CatchUpPlans(Cache):
+    """The plan of each stream, by site number and path."""
+
+    def __init__(self) -> None:
+        self.by_stream: dict[tuple[int, str], _Plan] = {}
+
+    def forget(self, stream: Stream) -> None:
+        """Drop a stream's plan, because its connection or its epoch has changed."""
+        self.by_stream.pop(stream.key, None)
+
+
+def settle(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement) -> None:
+    """Store the progress that an ack confirms."""
+    progress = catch_ups.sending(tx, stream.peer) if row.items.kind in _KINDS else None
+    if progress is None:
+        return
+    refused = progress.refused or bool(ack.rejected or ack.dropped)
+    catch_ups.save_sending(tx, stream.peer, _after(replace(progress, refused=refused), row.items))
+
+
+def _after(progress: Sending | None, items: Items) -> Sending | None:
+    """Return the progress once a frame is acknowledged."""
+    if progress is None or items.kind == outbound_stream.CAUGHT_UP:
+        return None
+    if items.kind == outbound_stream.STATE_SENT:
+        return replace(progress, state_sent=True)
+    if items.kind == outbound_stream.AHEAD and items.positions:
+        return replace(progress, sent_to=items.positions[-1], sent=progress.sent + len(items.positions))
+    return progress
+
+
+class CatchUp:
+    """One stream's catch-up, if it has any, within one transaction. `at` has the cursors after the staged frames."""
+
+    def __init__(
+        self,
+        context: Context,
+        tx: Tx,
+        stream: Stream,
+        offered: PeerFilter,
+        linked: frozenset[bytes] | None,
+        at: Outbound,
+        staged: Sequence[StagedRow],
+    ) -> None:
+        self._context = context
+        self._tx = tx
+        self._stream = stream
+        self._offered = offered
+        self._linked = linked or frozenset()
+        self._at = at
+        plans = context.cache(CatchUpPlans).by_stream
+        if stream.key not in plans:
+            plans[stream.key] = self._make_plan(may_begin=all(row.items.kind not in _KINDS for row in staged))
+        self._plan = plans[stream.key]
+        self._progress = catch_ups.sending(tx, stream.peer) if self._plan.is_active else None
+        self._plan.is_active = self._progress is not None
+        for row in staged:
+            self.note_staged(row.items)
+        # A peer with an open request may have dropped events, and its answer relies on the stream to send the rest.
+        self._skips = self._progress is not None and not resend_queue.answers(tx, stream, 1)
+
+    def note_staged(self, items: Items) -> None:
+        """Account for a frame that is in flight."""
+        self._progress = _after(self._progress, items)
+
+    # --- Beginning
+
+    def _make_plan(self, *, may_begin: bool) -> _Plan:
+        plan, tx, peer = _Plan(), self._tx, self._stream.peer
+        before = catch_ups.sending(tx, peer)
+        if FEATURE_STATE not in self._offered.features:
+            if before is not None:
+                catch_ups.save_sending(tx, peer, None)
+            return plan
+        thinned_ms = max(self._thinned_ms(), before.thinned_ms if before else 0)
+        if may_begin and (before is None or before.state_sent) and self._is_worthwhile(before.last if before else 0):
+            start, omits = self._lower_cursor, not self._offered.history
+            if before is None:
+                before = Sending(start, start, omits=omits)
+            else:
+                before = replace(before, sent=0, state_sent=False, omits=omits and before.omits)
+        if before is None:
+            plan.thinned_ms = thinned_ms
+        else:
+            plan.is_active = True
+            catch_ups.save_sending(tx, peer, replace(before, thinned_ms=thinned_ms))
+        return plan
+
+    @property
+    def _lower_cursor(self) -> int:
+        return self._at.cursor if self._at.offer_cursor is None else min(self._at.cursor, self._at.offer_cursor)
+
+    def _is_worthwhile(self, current_to: int) -> bool:
+        """Return whether the backlog is long, and may hold enough history to justify reading every row's state."""
+        tx, at = self._tx, self._at
+        if self._context.next_position - 1 - max(self._lower_cursor, current_to) <= CATCH_UP_BACKLOG:
+            return False
+        wants, now_ms = self._offered.scope.contains, self._context.env.wall_ms()
+        backlog, _ = events_open(tx, self._stream, at, wants, now_ms, self._linked)
+        if backlog <= CATCH_UP_BACKLOG:
+            return False
+        rows = row_states.count(tx)
+        if tx.adopted and min(rows, backlog) > CATCH_UP_ADOPTED_ROWS:
+            return False
+        return (event_counts.total(tx) - rows) * HISTORY_SHARE >= backlog and rows <= backlog * ROWS_PER_EVENT
+
+    def _thinned_ms(self) -> int:
+        """Return the time up to which this log lacks history, if the peer still needs events of that time, or 0."""
+        until_ms = history_gaps.thinned_until(self._tx)
+        if not until_ms or self._offered.newest is None:
+            return 0
+        for site in self._context.membership.by_site.keys() - {self._stream.peer}:
+            site_no = self._context.sites.find(self._tx, site)
+            above = self._offered.newest.get(site, ZERO)
+            if site_no is not None and event_log.has_between(self._tx, site_no, above, until_ms, self._cursor_of(site)):
+                return until_ms
+        return 0
+
+    def _cursor_of(self, author: bytes) -> int:
+        is_offered = author != self._context.site and self._at.offer_cursor is not None
+        return (self._at.offer_cursor or 0) if is_offered else self._at.cursor
+
+    def take_thinned_report(self) -> Phase | None:
+        """Return the report that history is missing from a backlog that is sent in order, once, or None."""
+        thinned_ms, self._plan.thinned_ms = self._plan.thinned_ms, 0
+        return Phase(Stage.ORDERED, 0, 0, ZERO, thinned_ms) if thinned_ms else None
+
+    # --- Current state
+
+    @property
+    def sends_state(self) -> bool:
+        """Whether current state remains to be staged."""
+        return self._progress is not None and not self._progress.state_sent
+
+    def gather(self) -> bool:
+        """Run one step of finding the current state. Return whether it is known."""
+        plan, progress = self._plan, self._progress
+        assert progress is not None
+        if plan.scan is None:
+            plan.scan = StateScan(self._context, max(progress.sent_to, self._lower_cursor))
+        if not plan.scan.is_complete:
+            plan.scan.step(self._context, self._tx)
+            if plan.scan.is_complete:
+                plan.left = plan.scan.positions.count
+                last, until = self._context.next_position - 1, self._context.clock
+                stored = catch_ups.sending(self._tx, self._stream.peer)
+                assert stored is not None
+                catch_ups.save_sending(self._tx, self._stream.peer, replace(stored, last=last, until=until))
+                self._progress = replace(progress, last=last, until=until)
+        return plan.scan.is_complete
+
+    def take_state(self, allowed: TableFilter, most: int) -> offers.Offer:
+        """Return the next events of current state, in log order. The offer is `exhausted` after the last."""
+        plan = self._plan
+        assert plan.scan is not None
+        positions = plan.scan.positions
+        upcoming = list(islice(positions.after(plan.examined_to), offers.SKIP_ROWS))
+        offer, handled = offers.events_at(self._tx, filter(self._goes_ahead, upcoming), allowed, most)
+        examined = upcoming if offer.exhausted else [each for each in upcoming if each <= handled[-1]]
+        for position in set(examined).difference(offer.positions):
+            positions.discard(position)  # the stream must not skip it
+        plan.left -= len(examined)
+        plan.examined_to = max([plan.examined_to, *examined[-1:]])
+        offer.exhausted = not plan.left
+        return offer
+
+    def _goes_ahead(self, position: int) -> bool:
+        """Return whether the peer needs this event from this node, rather than from its author."""
+        found = event_log.origin_of(self._tx, position)
+        if found is None:
+            return False
+        site_no, table_no, hlc = found
+        author = self._context.sites.site_of(self._tx, site_no)
+        if author == self._stream.peer or position <= self._cursor_of(author):
+            return False
+        if author not in self._linked or (self._progress is not None and self._progress.omits):
+            return True
+        return table_no in self._tx.adopted or mark_of(author, hlc) is not None  # a file shows the state as a whole
+
+    # --- History
+
+    @property
+    def sends_history(self) -> bool:
+        """Whether the current state is staged, and the end of the catch-up is not."""
+        return self._progress is not None and self._progress.state_sent
+
+    @property
+    def omits_to(self) -> int:
+        """The log position up to which history is left out, or 0. Offers up to it must not outlast the catch-up."""
+        progress = self._progress
+        return progress.last if progress is not None and progress.omits and not self._offered.history else 0
+
+    def skip(self) -> Callable[[int], bool] | None:
+        """Return the test for log positions that the stream may pass, or None if it must send them all."""
+        if not (self._skips and self.sends_history):
+            return None
+        scan, examined_to = self._plan.scan, self._plan.examined_to
+        superseded = Superseded(self._context, self._tx, self._stream.peer, self.omits_to)
+        return lambda at: (scan is not None and at <= examined_to and at in scan.positions) or superseded.omit(at)
+
+    def phase(self, items: Items, cursor: int) -> Phase | None:
+        """Return the progress to report in a batch, after which the stream is at log position `cursor`."""
+        before = self._progress
+        if before is None or not before.last:
+            return None
+        thinned_ms = max(before.thinned_ms, before.until.physical if self.omits_to else 0)
+        progress = _after(before, items)
+        if progress is None:
+            return Phase(Stage.DONE, 0, 0, before.until, thinned_ms)
+        if not progress.state_sent:
+            return Phase(Stage.STATE, progress.sent, progress.sent + self._plan.left, progress.until, thinned_ms)
+        total = max(progress.last - progress.start, 0)
+        return Phase(Stage.HISTORY, min(max(cursor - progress.start, 0), total), total, progress.until, thinned_ms)

@@ -1,0 +1,69 @@
+"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (profile §22)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from meshnode.engine.core.context import Context
+from meshnode.model.changeset import state_mark
+from meshnode.model.hlc import Hlc, future_limit, split_clock
+from meshnode.store.delivery import catch_ups, inbound
+from meshnode.store.delivery.catch_ups import Receiving
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.log import event_log, history_gaps
+from meshnode.store.log.history_gaps import ALL_TABLES, Gap
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows
+from meshnode.wire.frames import Phase, Stage
+
+
+def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, phase: Phase) -> None:
+    """Store the phase that a committed batch reported."""
+    limit = future_limit(context.env.wall_ms())
+    if thinned_ms := min(phase.thinned_ms, limit.physical):
+        history_gaps.record(tx, ALL_TABLES, Gap(history_gaps.LEFT_OUT, thinned_ms, thinned_ms))
+    if phase.stage is Stage.ORDERED:
+        return
+    before, phase = catch_ups.receiving(tx, peer), replace(phase, until=min(phase.until, limit))
+    if phase.stage is not Stage.STATE and before is not None and before.phase.stage is Stage.STATE:
+        _end_changesets(context, tx, peer, phase.until)
+    if phase.stage is Stage.DONE:
+        _end(tx, peer)
+    else:
+        catch_ups.save_receiving(tx, peer, Receiving(epoch, phase))
+        history_gaps.record(tx, ALL_TABLES, Gap(history_gaps.ARRIVING, phase.until.physical, phase.until.physical))
+
+
+def abandon(tx: Tx, peer: bytes) -> None:
+    """Expect no further phase from a peer that has lost the feature. Its next watermarks end the catch-up."""
+    if (before := catch_ups.receiving(tx, peer)) is not None:
+        catch_ups.save_receiving(tx, peer, replace(before, epoch=b""))
+
+
+def end_if_abandoned(tx: Tx, stream: Stream) -> None:
+    """End a catch-up of another epoch or path, now that the peer has sent its whole backlog on this stream."""
+    before = catch_ups.receiving(tx, stream.peer)
+    if before is not None and (held := inbound.read_inbound(tx, stream)) is not None and held.epoch != before.epoch:
+        pending_rows.end_changeset(tx, state_mark(stream.peer).changeset)
+        _end(tx, stream.peer)
+
+
+def _end(tx: Tx, peer: bytes) -> None:
+    catch_ups.save_receiving(tx, peer, None)
+    if not catch_ups.all_receiving(tx):
+        history_gaps.remove(tx, history_gaps.ARRIVING)
+
+
+def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
+    """Let adopted files show the state. The changesets in it lack only superseded events.
+
+    The exception is the newest changeset of another author, which the peer may have had only in part.
+    """
+    pending_rows.end_changeset(tx, state_mark(peer).changeset)
+    others = {state_mark(site).changeset for site in catch_ups.all_receiving(tx)}
+    for changeset, newest, _ in pending_rows.incomplete_changesets(tx):
+        physical, logical, author = split_clock(newest)
+        hlc = Hlc(physical, logical)
+        is_newest = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
+        if changeset not in others and hlc <= until and not (is_newest and pending_rows.lacks_end(tx, changeset)):
+            pending_rows.end_changeset(tx, changeset)

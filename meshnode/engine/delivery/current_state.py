@@ -1,0 +1,182 @@
+"""Tell the events that make up the current rows from history (profile §22).
+
+Both questions are answered from the rows' merge states, which name the winning events. A covering backfill reads the
+whole log instead, which would make the time to current rows depend on the history.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.merge.covering_set import CoveringSet
+from meshnode.merge.rows import RowState
+from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank, beyond_skew, hlc_of_rank
+from meshnode.store.log import event_log, gaps
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+from meshnode.store.tables.affinity import acceptance
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.whole_rows import is_whole
+
+GATHER_ROWS: Final = 4096  # rows read per transaction
+_NOT_ZERO: Final = re.compile(rb"[^\0]")
+
+
+class PositionSet:
+    """A set of log positions above `floor`, at one bit per position."""
+
+    def __init__(self, floor: int) -> None:
+        self.floor = floor
+        self.count = 0
+        self._bits = bytearray()
+
+    def __contains__(self, position: int) -> bool:
+        index, bit = divmod(position - self.floor, 8)
+        return 0 <= index < len(self._bits) and bool(self._bits[index] >> bit & 1)
+
+    def add(self, position: int) -> None:
+        """Add a position, unless it is at or below the floor."""
+        if position > self.floor and position not in self:
+            index, bit = divmod(position - self.floor, 8)
+            self._bits.extend(bytes(max(index + 1 - len(self._bits), 0)))
+            self._bits[index] |= 1 << bit
+            self.count += 1
+
+    def discard(self, position: int) -> None:
+        """Remove a position if it is in the set."""
+        if position in self:
+            index, bit = divmod(position - self.floor, 8)
+            self._bits[index] ^= 1 << bit
+            self.count -= 1
+
+    def after(self, position: int) -> Iterator[int]:
+        """Yield the positions above this one in ascending order."""
+        index = max(position - self.floor, 0) // 8
+        while found := _NOT_ZERO.search(self._bits, index):
+            index, first = found.end(), self.floor + found.start() * 8
+            bits = self._bits[found.start()]
+            yield from (first + bit for bit in range(8) if bits >> bit & 1 and first + bit > position)
+
+
+class _Rows:
+    """Looks up the events that a row's state names, within one transaction."""
+
+    def __init__(self, context: Context, tx: Tx) -> None:
+        self._context = context
+        self._tx = tx
+        self._tables: dict[int, ReplicatedTable | str] = {}
+
+    def winners(self, state: RowState) -> Iterator[tuple[Rank, int]]:
+        """Yield the rank and position of each winning event that is in the log, from the highest rank down."""
+        for rank in sorted(filter(None, {state.tombstone, state.upsert, *state.columns.values()}), reverse=True):
+            site_no = self._context.sites.find(self._tx, rank[SITE_OF_RANK])
+            if site_no is not None:
+                for position in event_log.positions_of(self._tx, site_no, hlc_of_rank(rank), rank[EVENT_ID_OF_RANK]):
+                    yield rank, position
+
+    def current(self, table_no: int, key: bytes, state: RowState) -> list[int]:
+        """Return the positions of the events that a peer needs in order to show the row as it is here."""
+        if self.needs_history(table_no, state):
+            return [position for position, _ in event_log.of_row(self._tx, table_no, key)]
+        return [position for _, position in self.winners(state)]
+
+    def needs_history(self, table_no: int, state: RowState) -> bool:
+        """Return whether only its history tells if the row is whole or the remainder of an edit (profile §5.10)."""
+        if state.tombstone is None or not state.exists:
+            return False
+        if table_no not in self._tables:
+            self._tables[table_no] = open_replicated_table(self._tx, self._context.tables.numbered(self._tx, table_no))
+        table = self._tables[table_no]
+        return isinstance(table, str) or not is_whole(state, table.columns)
+
+
+class StateScan:
+    """Collects the log positions of the current rows' events, in bounded steps."""
+
+    def __init__(self, context: Context, after: int) -> None:
+        self.positions = PositionSet(after)
+        self.is_complete = False
+        self._begun = context.next_position
+        self._place = (0, b"")
+
+    def step(self, context: Context, tx: Tx) -> None:
+        """Read the next rows. The result is the state as of the transaction that completes the scan."""
+        rows, page = _Rows(context, tx), row_states.page_of_all(tx, self._place, GATHER_ROWS)
+        for table_no, key, packed in page:
+            self._place = table_no, key
+            try:
+                for position in rows.current(table_no, key, row_states.unpack_state(packed)):
+                    self.positions.add(position)
+            except (CorruptStateError, EnvelopeError):
+                continue  # this row's events are sent in order
+        if len(page) < GATHER_ROWS:
+            for position in range(self._begun, context.next_position):  # these may have changed rows already read
+                self.positions.add(position)
+            self.is_complete = True
+
+
+class Superseded:
+    """Recognizes events that the winners up to log position `last` make redundant, within one transaction.
+
+    The peer's own events supersede nothing here, because it needs the events that they beat to see its conflicts.
+    """
+
+    def __init__(self, context: Context, tx: Tx, peer: bytes, last: int) -> None:
+        self._context = context
+        self._tx = tx
+        self._peer = peer
+        self._last = last
+        self._rows = _Rows(context, tx)
+        self._now_ms = context.env.wall_ms()
+        self._winners: dict[tuple[int, bytes], list[Event]] = {}
+        self._noted: set[int] = set()
+
+    def omit(self, position: int) -> bool:
+        """Return whether the event can be left out. If so, note that a purge must resend its table."""
+        event = event_log.read_row(self._tx, position) if position <= self._last else None
+        if event is None or event.site == self._peer:
+            return False
+        table_no = self._context.tables.entry(self._tx, event.schema, event.table).no
+        if table_no is None:
+            return False
+        covering = CoveringSet(acceptance)
+        for winner in self._winners_of(table_no, event.key_bytes):
+            if winner.rank > event.rank:
+                covering.needs(winner.columns)
+        if covering.needs(event.columns):
+            return False
+        if table_no not in self._noted:
+            self._noted.add(table_no)
+            gaps.note_sent_covering(self._tx, table_no)
+        return True
+
+    def _winners_of(self, table_no: int, key: bytes) -> list[Event]:
+        if (table_no, key) not in self._winners:
+            if len(self._winners) >= GATHER_ROWS // 16:  # events may be large
+                self._winners.clear()
+            self._winners[table_no, key] = list(self._read_winners(table_no, key))
+        return self._winners[table_no, key]
+
+    def _read_winners(self, table_no: int, key: bytes) -> Iterator[Event]:
+        try:
+            state = row_states.get(self._tx, table_no, key)
+        except CorruptStateError:
+            return  # all of this row's events are sent
+        if state is None or self._rows.needs_history(table_no, state):
+            return
+        for rank, position in self._rows.winners(state):
+            event = event_log.read_row(self._tx, position) if position <= self._last else None
+            if event is not None and event.rank == rank and self._is_final(event):
+                yield event
+
+    def _is_final(self, event: Event) -> bool:
+        """Return whether the peer is sent this event and can be expected to apply it."""
+        is_revoked = self._context.membership.judge(event.site, event.hlc) is not None
+        return not (is_revoked or event.site == self._peer or beyond_skew(event.hlc.physical, self._now_ms))

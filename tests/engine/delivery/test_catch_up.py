@@ -1,0 +1,248 @@
+"""Feature `state`: current rows before their history, between sessions that the test steps."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+from support.pair import Wire, mesh, settle
+
+from meshnode.codec import cbor
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core.missed_events import request_tables_again
+from meshnode.engine.delivery import catch_up, current_state, staging
+from meshnode.engine.delivery.current_state import PositionSet
+from meshnode.errors import ProtocolError
+from meshnode.features.retention import eviction
+from meshnode.model.conflict import Status
+from meshnode.model.scope import Scope
+from meshnode.store.delivery import catch_ups, offers
+from meshnode.store.log import history_gaps
+from meshnode.store.log.watermarks import all_watermarks
+from meshnode.sync.effects import Commit
+from meshnode.sync.send_window import SendWindow
+from meshnode.wire.frame_decoder import decode_events_untrusted
+from meshnode.wire.frames import FEATURE_LIVE, FEATURE_STATE, FEATURES, NO_HISTORY, Batch, Stage
+
+ROWS, VERSIONS = 12, 4
+WITHOUT_LIVE = tuple(each for each in FEATURES if each != FEATURE_LIVE)  # live frames would repeat the newest events
+
+
+@pytest.fixture(autouse=True)
+def small_limits():
+    with (
+        patch.object(catch_up, "CATCH_UP_BACKLOG", 8),
+        patch.object(current_state, "GATHER_ROWS", 5),
+        patch.object(offers, "SKIP_ROWS", 7),
+        patch.object(SendWindow, "events", 3),
+        patch.object(SendWindow, "room", property(lambda self: 2 - len(self._sent))),
+    ):
+        yield
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    return mesh(tmp_path, 3, features=WITHOUT_LIVE)
+
+
+def write_versions(node, versions=VERSIONS):
+    for version in range(versions):
+        for row in range(ROWS):
+            node.write(f"row {row}", f"version {version}")
+
+
+def read(node, query, *arguments):
+    with node.context.transaction() as tx:
+        return query(tx, *arguments)
+
+
+def run_until(wire, stage, done=0):
+    """Step until the right end has committed a batch of this stage."""
+    while True:
+        found = read(wire.right.node, catch_ups.receiving, wire.left.node.site)
+        if found is not None and found.phase.stage is stage and found.phase.done >= done:
+            return found.phase
+        (wire.right.steps() or wire.left.steps())[0]()
+
+
+def received(end):
+    frames = [frame.content for job in end.effects if isinstance(job, Commit) for frame in job.frames]
+    return [event for each in frames if isinstance(each, Batch) for event in each.events]
+
+
+def gaps(node):
+    return {gap.reason for gap in read(node, history_gaps.of_table, history_gaps.ALL_TABLES)}
+
+
+def finish(*wires):
+    for _ in range(3):
+        settle(list(wires))
+        wires[0].left.node.time.now_ms += 5000
+        for wire in wires:
+            wire.left.timer()
+            wire.right.timer()
+    settle(list(wires))
+
+
+def open_conflicts(node):
+    return [each for each in read(node, conflict_store.read_all) if each.status is Status.OPEN]
+
+
+@pytest.mark.parametrize("relayed", [False, True])
+def test_rows_are_current_before_any_history_and_no_event_is_sent_twice(nodes, relayed):
+    a, b, author = nodes
+    write_versions(author if relayed else a)
+    if relayed:
+        finish(earlier := Wire(author, a))
+        earlier.cut()
+    a.write("row 0", None)
+    wire = Wire(a, b)
+    assert run_until(wire, Stage.STATE).total == ROWS
+    run_until(wire, Stage.HISTORY)
+    assert (b.rows(), len(b.events())) == (a.rows(), ROWS)
+    assert (read(b, all_watermarks), gaps(b)) == ([], {history_gaps.ARRIVING})
+    finish(wire)
+    assert sorted(received(wire.right)) == sorted(a.events())
+    assert (read(b, all_watermarks), gaps(b)) == (read(a, all_watermarks), set())
+    assert (read(b, catch_ups.all_receiving), read(a, catch_ups.sending, b.site)) == ({}, None)
+
+
+@pytest.mark.parametrize("versions", [1, VERSIONS])
+def test_the_log_goes_in_order_without_history_or_without_the_feature(nodes, versions):
+    a, b, _ = nodes
+    write_versions(a, versions)
+    if versions > 1:
+        b.features = tuple(each for each in b.features if each != FEATURE_STATE)
+    finish(wire := Wire(a, b))
+    assert received(wire.right) == [event for (event,) in a.query("SELECT event FROM meshnode_log ORDER BY position")]
+
+
+def test_an_interrupted_catch_up_resumes_and_includes_later_writes(nodes):
+    a, b, _ = nodes
+    write_versions(a)
+    run_until(wire := Wire(a, b), Stage.STATE, done=9)
+    a.crash()
+    b.crash()
+    a.write("row 0", "later")
+    run_until(wire := Wire(a, b), Stage.HISTORY)
+    assert b.rows() == a.rows()
+    assert len(received(wire.right)) == 4
+    finish(wire)
+    assert (b.events(), gaps(b)) == (a.events(), set())
+
+
+def test_a_catch_up_ends_if_the_sender_loses_the_feature(nodes):
+    a, b, _ = nodes
+    write_versions(a)
+    run_until(wire := Wire(a, b), Stage.STATE)
+    wire.cut()
+    a.features = ()
+    finish(Wire(a, b))
+    assert (b.events(), gaps(b), read(b, catch_ups.all_receiving)) == (a.events(), set(), {})
+
+
+def test_events_that_were_out_of_scope_during_the_state_are_not_skipped_later(nodes):
+    a, b, _ = nodes
+    write_versions(a)
+    run_until(wire := Wire(a, b), Stage.STATE)
+    wire.cut()
+    b.scope = Scope(("!*.*",))
+    finish(wire := Wire(a, b))
+    wire.cut()
+    b.scope = Scope()
+    finish(Wire(a, b))
+    assert b.rows() == a.rows()
+
+
+@pytest.mark.parametrize("relayed", [False, True])
+def test_a_device_that_declines_history_gets_only_the_rows_until_it_asks(nodes, relayed):
+    a, b, author = nodes
+    write_versions(author if relayed else a)
+    if relayed:
+        finish(Wire(author, a))
+    b.features = (*b.features, NO_HISTORY)
+    finish(wire := Wire(a, b))
+    assert (b.rows(), len(received(wire.right)), gaps(b)) == (a.rows(), ROWS, {history_gaps.LEFT_OUT})
+    assert read(b, all_watermarks) == read(a, all_watermarks)
+    with b.context.transaction() as tx:
+        request_tables_again(b.context, tx, [("main", "notes")], covering=False)
+    b.ask()
+    finish(wire)
+    assert b.events() == a.events()
+
+
+def test_a_peer_learns_that_its_backlog_was_compacted(nodes):
+    a, b, up_to_date = nodes
+    write_versions(a)
+    finish(earlier := Wire(a, up_to_date))
+    earlier.cut()
+    sweep = eviction.compaction(a.context, "main", "notes")
+    while sweep.step():
+        pass
+    finish(Wire(a, b), Wire(a, up_to_date))
+    assert (gaps(b), gaps(up_to_date)) == ({history_gaps.LEFT_OUT}, set())
+
+
+@pytest.mark.parametrize("title", ["edited", None])
+def test_a_write_on_current_rows_does_not_conflict_with_their_history(nodes, title):
+    a, b, earlier_author = nodes
+    write_versions(earlier_author, 1)
+    finish(earlier := Wire(earlier_author, a))
+    earlier.cut()
+    write_versions(a)
+    with (
+        patch("meshnode.store.delivery.ack_history._PRUNE_INTERVAL", 1),
+        patch("meshnode.store.delivery.ack_history.ACK_RANGES", 2),
+    ):
+        run_until(wire := Wire(a, b), Stage.HISTORY)
+        b.write("row 0", title)
+        finish(wire)
+    assert a.rows().get("row 0") == title
+    assert (open_conflicts(a), open_conflicts(b)) == ([], [])
+
+
+@pytest.mark.parametrize("history", [(), (NO_HISTORY,)])
+@pytest.mark.parametrize("offline_is_later", [False, True])
+def test_an_offline_write_conflicts_once_with_the_current_value(nodes, offline_is_later, history):
+    a, b, _ = nodes
+    b.features = (*b.features, *history)
+    for write in (lambda: write_versions(a), lambda: b.write("row 5", "offline"))[:: 1 if offline_is_later else -1]:
+        a.time.now_ms += 1000
+        write()
+    finish(Wire(a, b))
+    (theirs,), (ours,) = open_conflicts(a), open_conflicts(b)
+    assert ours.id == theirs.id
+    assert (ours.certain, ours.theirs.value) == (True, f"version {VERSIONS - 1}")
+
+
+def test_a_new_write_overtakes_the_catch_up(tmp_path):
+    a, b = mesh(tmp_path, 2)
+    write_versions(a)
+    with patch.multiple(staging, LIVE_BACKLOG=8):
+        run_until(wire := Wire(a, b), Stage.HISTORY)
+        a.write("new", "live")
+        while "new" not in b.rows():
+            (wire.right.steps() or wire.left.steps())[0]()
+        assert gaps(b) == {history_gaps.ARRIVING}
+
+
+PHASE = {"stage": "state", "done": 1, "total": 2, "until": [5, 0], "thinned_ms": 0}
+BATCH = {"t": "batch", "epoch": bytes(8), "no": 1, "clock": {}, "events": []}
+
+
+@pytest.mark.parametrize("change", [{"stage": "other"}, {"stage": []}, {"done": -1}, {"until": 5}, {"more": 1}])
+def test_a_phase_needs_the_feature_and_must_be_well_formed(change):
+    agreed, valid = frozenset({FEATURE_STATE}), cbor.encode({**BATCH, "phase": PHASE})
+    assert decode_events_untrusted(valid, agreed).phase.stage is Stage.STATE
+    for data, features in ((valid, frozenset()), (cbor.encode({**BATCH, "phase": PHASE | change}), agreed)):
+        with pytest.raises(ProtocolError):
+            decode_events_untrusted(data, features)
+
+
+def test_a_position_set_behaves_like_a_set():
+    positions = PositionSet(10)
+    for each in (3, 10, 11, 17, 18, 18, 19, 4000):
+        positions.add(each)
+    positions.discard(19)
+    assert (list(positions.after(0)), list(positions.after(17)), positions.count) == ([11, 17, 18, 4000], [18, 4000], 4)
+    assert [each in positions for each in (3, 10, 11, 19, 9000)] == [False, False, True, False, False]
