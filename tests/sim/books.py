@@ -78,6 +78,7 @@ class Books:
         self.unseen: dict[bytes, frozenset[bytes]] = {}
         self.overtaken: set[bytes] = set()  # events that their author still lacked when it recovered a later one
         self.thinned: set[str] = set()  # tables for which some node requested only a covering set
+        self.left_out: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, history that it declined
         self.taken_out: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, events recorded as removed
         self.memberships: list[Membership] = []  # every membership that any node has used
         self.reissued: set[bytes] = set()  # signed together with a void record (profile §16)

@@ -38,7 +38,12 @@ if TYPE_CHECKING:
     from sim.world import World
 
 
-_EVENTS: Final = (outbound_stream.EVENTS, outbound_stream.EVENTS_RESENT, outbound_stream.LIVE, outbound_stream.OFFERED)
+_EVENTS: Final = (
+    outbound_stream.EVENTS,
+    outbound_stream.EVENTS_RESENT,
+    *outbound_stream.OVERTAKING,
+    outbound_stream.OFFERED,
+)
 
 
 def stream_between(sender: Node, receiver: Host) -> Stream | None:
@@ -169,6 +174,9 @@ class CursorsBehindPeers(Checker):
             return
         if asks_for(receiver, event):
             return  # the receiver dropped it and has requested it again
+        if receiver.number in self.world.plan.declines_history and books.superseded(sender, event):
+            books.left_out[receiver.number].add(event.data)
+            return
         if event.data in books.lost[receiver.number] and will_ask_for_everything(receiver, sender):
             return  # the receiver lost it with its disk, and will learn that from the sender's hello (profile §14)
         if event.table in receiver.dropped & books.thinned and books.superseded(receiver, event):

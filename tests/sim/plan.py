@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
-from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, OFFER_WAIT_MS
+from meshnode.limits import BATCH_EVENTS, CATCH_UP_BACKLOG, LIVE_BACKLOG, OFFER_WAIT_MS
 from sim import accidents
 from sim.chance import Chance
 from sim.network import Direction, Weather
@@ -52,6 +52,8 @@ class Plan:
     event_us: int = 0  # extra job time per event
     batch_events: int = BATCH_EVENTS  # events per frame; small values turn a short log into many frames
     live_backlog: int = LIVE_BACKLOG  # backlog length from which new local events are sent live
+    catch_up_backlog: int = CATCH_UP_BACKLOG  # backlog length from which current state is sent first
+    declines_history: frozenset[int] = frozenset()  # nodes that ask for no history
     mixed: bool = False  # whether nodes sometimes advertise fewer features, like older versions
     offer_wait_ms: int = OFFER_WAIT_MS  # how long a relay waits for the author before offering an event
     trouble: tuple[tuple[str, int], ...]  # fault kinds and their counts (`trouble.Trouble`)
