@@ -185,7 +185,7 @@ class End:
         return job
 
     def _greeted(self, hello: PeerHello) -> None:
-        self.lane = Lane(self.process.context, self.peer.site, PeerFilter(hello.scope, hello.features))
+        self.lane = Lane(self.process.context, self.peer.site, PeerFilter.of(hello.hello, hello.scope, hello.features))
         self._submit("hello", lambda: self._keep(hello), lambda _: None)
         if self.process.node.recovers_clock:
             self._recover_clock(hello)

@@ -16,7 +16,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from meshnode.codec import cose
-from meshnode.engine.delivery import staging
+from meshnode.engine.delivery import catch_up, current_state, staging
 from meshnode.sync import offer_delay
 from sim.plan import Plan, plan_of
 from sim.tables import memory_folder
@@ -63,6 +63,8 @@ def bounds_of(plan: Plan) -> Iterator[None]:
     """Lower the limits that a short run would never reach to the plan's values."""
     with (
         patch.object(staging, "LIVE_BACKLOG", plan.live_backlog),
+        patch.object(catch_up, "CATCH_UP_BACKLOG", plan.catch_up_backlog),
+        patch.object(current_state, "GATHER_ROWS", 3),
         patch.object(offer_delay, "OFFER_WAIT_MS", plan.offer_wait_ms),
     ):
         yield

@@ -7,13 +7,12 @@ from sim.run import run_seed
 
 pytestmark = pytest.mark.slow
 
-SEEDS = range(1, 21)
 FAULTS = [(name, fault) for name in accidents.NAMES for fault in accidents.load(name).faults]
 
 
 @pytest.mark.parametrize("name", accidents.NAMES)
 def test_the_mesh_recovers(name):
-    outcomes = [run_seed(seed, accident=name) for seed in SEEDS]
+    outcomes = [run_seed(seed, accident=name) for seed in accidents.load(name).seeds]
     assert [outcome.text for outcome in outcomes if outcome.failure] == []
     assert accidents.load(name).expected <= {kind for outcome in outcomes for kind in outcome.happened}
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from meshnode.wire.frames import FEATURE_COVERING, FEATURE_PROGRESS, FEATURES
+from meshnode.wire.frames import FEATURE_COVERING, FEATURE_PROGRESS, FEATURES, NO_HISTORY
 from sim import accidents
 from sim.bundles import Bundles
 from sim.chance import Chance
@@ -128,7 +128,7 @@ class World:
     def features_of(self, node: Node) -> tuple[str, ...]:
         """Return a node's features for this boot. Mixed runs vary them to simulate upgrades and downgrades."""
         if not self.plan.mixed:
-            return self.features
+            return (*self.features, NO_HISTORY) if node.number in self.plan.declines_history else self.features
         return tuple(self.chance.branch(f"features {node.number} {node.boots}").some(self.features, 0.6))
 
     def note(self, text: str) -> None:

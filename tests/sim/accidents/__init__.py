@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import importlib
 import pkgutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -37,6 +37,7 @@ class Accident:
     expected: frozenset[str]  # keys of `World.happened` that the fixed seeds must produce
     faults: Mapping[str, PlantedFault]
     checkers: tuple[type[Checker], ...] = ()  # run in addition to the standard ones
+    seeds: Sequence[int] = range(1, 21)  # those that the test suite runs
     adapt: Callable[[Plan], Plan] = lambda plan: plan
 
 
