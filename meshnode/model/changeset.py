@@ -47,7 +47,7 @@ def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
 
 
 def state_mark(sender: bytes) -> Mark:
-    """Return the mark that joins the current state from one peer into a single changeset (profile §22)."""
+    """Return the mark that joins the current state from one peer into a single changeset (profile §23)."""
     return Mark(sender + b"state", 0, False)
 
 

@@ -162,6 +162,12 @@ def _ack(value: dict[str, Any]) -> frames.Ack:
     return ack
 
 
+def _flag(value: Any) -> bool:
+    if type(value) is not bool:
+        raise ProtocolError("not true or false")
+    return value
+
+
 def _stage(value: Any) -> frames.Stage:
     if type(value) is not str or value not in list(frames.Stage):
         raise ProtocolError(f"not one of {', '.join(frames.Stage)}")
@@ -172,8 +178,9 @@ _PHASE: Final = field_decoder.struct(
     frames.Phase,
     {
         "stage": _stage,
+        "omits": _flag,
         "until": field_decoder.hlc,
-        **dict.fromkeys(("done", "total", "thinned_ms"), field_decoder.unsigned(0, COUNTER_MAX)),
+        **dict.fromkeys(("done", "total"), field_decoder.unsigned(0, COUNTER_MAX)),
     },
 )
 _PHASED_BATCH: Final = field_decoder.struct(frames.Batch, {**_BATCH, "phase": _PHASE})
@@ -221,6 +228,9 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
+    frames.FEATURE_BACKLOG: {
+        "backlog": field_decoder.struct(frames.Pending, {"events": field_decoder.unsigned(0, COUNTER_MAX)})
+    },
 }
 _EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),

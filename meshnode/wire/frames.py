@@ -35,6 +35,7 @@ FEATURE_VERIFY: Final = "verify"
 FEATURE_VOID: Final = "void"
 FEATURE_PROGRESS: Final = "progress"
 FEATURE_SCHEMA: Final = "schema"
+FEATURE_BACKLOG: Final = "backlog"
 FEATURE_STATE: Final = "state"  # current rows may be sent before their history
 FEATURES: Final = (
     FEATURE_DEFLATE,
@@ -45,6 +46,7 @@ FEATURES: Final = (
     FEATURE_VOID,
     FEATURE_PROGRESS,
     FEATURE_SCHEMA,
+    FEATURE_BACKLOG,
     FEATURE_STATE,
 )
 """The features that this implementation lists in its hello."""
@@ -160,6 +162,12 @@ class Progress(Frame, frozen=True, tag="progress"):
     reports: tuple[bytes, ...]
 
 
+class Pending(Frame, frozen=True, tag="backlog"):
+    """The number of events that the sender has yet to deliver, for display only (feature `backlog`)."""
+
+    events: int
+
+
 class Compare(Frame, frozen=True, tag="compare"):
     """Opens a comparison, or accepts one under the same id, and lists the sender's tables (feature `verify`)."""
 
@@ -221,7 +229,6 @@ class Stage(StrEnum):
     STATE = "state"  # the events are out of log order
     HISTORY = "history"
     DONE = "done"
-    ORDERED = "ordered"  # there is no catch-up; the phase only reports `thinned_ms`
 
 
 class Phase(msgspec.Struct, frozen=True):
@@ -231,7 +238,7 @@ class Phase(msgspec.Struct, frozen=True):
     done: int
     total: int
     until: Hlc  # the sender's clock when it read the current state
-    thinned_ms: int  # superseded events up to this time may never be sent; 0 if all are
+    omits: bool  # history is left out, as the receiver asked
 
 
 class Batch(Frame, frozen=True, tag="batch"):
@@ -351,7 +358,9 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
 
 
 CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd
-ControlFrame: TypeAlias = Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Request | CompareFrame | Bye
+ControlFrame: TypeAlias = (
+    Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | Request | CompareFrame | Bye
+)
 EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired
 NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelcome

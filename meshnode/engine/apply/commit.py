@@ -186,7 +186,7 @@ class Batch:
                 pending_rows.count_event(self._tx, event.site, event.hlc, mark, row, self._validator.now_ms)
 
     def _marks(self, event: Event, table_no: int) -> list[Mark | None]:
-        """Return the changesets that an adopted file must show the event with (profile §4.6, §22)."""
+        """Return the changesets that an adopted file must show the event with (profile §4.6, §23)."""
         mark = mark_of(event.site, event.hlc)
         if self._stage is Stage.STATE and self._peer is not None:
             return [mark, state_mark(self._peer)]

@@ -1,4 +1,4 @@
-"""Send a peer that is far behind the current rows first, and then their history (profile §22, feature `state`).
+"""Send a peer that is far behind the current rows first, and then their history (profile §23, feature `state`).
 
 Like live events, the current state goes ahead of the cursors without moving them. The stream then reads the log in
 order as usual, and only skips what went ahead on this connection, or history that the peer declined.
@@ -16,14 +16,14 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery.current_state import StateScan, Superseded
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.limits import CATCH_UP_ADOPTED_ROWS, CATCH_UP_BACKLOG
 from meshnode.model.changeset import mark_of
-from meshnode.model.hlc import ZERO
 from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.backlog import events_open
 from meshnode.store.delivery.catch_ups import Sending
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
-from meshnode.store.log import event_counts, event_log, history_gaps
+from meshnode.store.log import event_counts, event_log, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.wire.frames import FEATURE_STATE, Phase, Stage
@@ -43,7 +43,7 @@ class _Plan:
         self.scan: StateScan | None = None
         self.examined_to = 0  # the scan's positions up to here were staged, or dropped from it
         self.left = 0  # how many remain
-        self.thinned_ms = 0  # to be reported by itself, because there is no catch-up
+        self.cut: set[int] = set()  # the tables for which a history cut was signed
 
 
 class CatchUpPlans(Cache):
@@ -120,18 +120,14 @@ class CatchUp:
             if before is not None:
                 catch_ups.save_sending(tx, peer, None)
             return plan
-        thinned_ms = max(self._thinned_ms(), before.thinned_ms if before else 0)
         if may_begin and (before is None or before.state_sent) and self._is_worthwhile(before.last if before else 0):
             start, omits = self._lower_cursor, not self._offered.history
             if before is None:
                 before = Sending(start, start, omits=omits)
             else:
                 before = replace(before, sent=0, state_sent=False, omits=omits and before.omits)
-        if before is None:
-            plan.thinned_ms = thinned_ms
-        else:
-            plan.is_active = True
-            catch_ups.save_sending(tx, peer, replace(before, thinned_ms=thinned_ms))
+            catch_ups.save_sending(tx, peer, before)
+        plan.is_active = before is not None
         return plan
 
     @property
@@ -152,26 +148,9 @@ class CatchUp:
             return False
         return (event_counts.total(tx) - rows) * HISTORY_SHARE >= backlog and rows <= backlog * ROWS_PER_EVENT
 
-    def _thinned_ms(self) -> int:
-        """Return the time up to which this log lacks history, if the peer still needs events of that time, or 0."""
-        until_ms = history_gaps.thinned_until(self._tx)
-        if not until_ms or self._offered.newest is None:
-            return 0
-        for site in self._context.membership.by_site.keys() - {self._stream.peer}:
-            site_no = self._context.sites.find(self._tx, site)
-            above = self._offered.newest.get(site, ZERO)
-            if site_no is not None and event_log.has_between(self._tx, site_no, above, until_ms, self._cursor_of(site)):
-                return until_ms
-        return 0
-
     def _cursor_of(self, author: bytes) -> int:
         is_offered = author != self._context.site and self._at.offer_cursor is not None
         return (self._at.offer_cursor or 0) if is_offered else self._at.cursor
-
-    def take_thinned_report(self) -> Phase | None:
-        """Return the report that history is missing from a backlog that is sent in order, once, or None."""
-        thinned_ms, self._plan.thinned_ms = self._plan.thinned_ms, 0
-        return Phase(Stage.ORDERED, 0, 0, ZERO, thinned_ms) if thinned_ms else None
 
     # --- Current state
 
@@ -190,11 +169,7 @@ class CatchUp:
             plan.scan.step(self._context, self._tx)
             if plan.scan.is_complete:
                 plan.left = plan.scan.positions.count
-                last, until = self._context.next_position - 1, self._context.clock
-                stored = catch_ups.sending(self._tx, self._stream.peer)
-                assert stored is not None
-                catch_ups.save_sending(self._tx, self._stream.peer, replace(stored, last=last, until=until))
-                self._progress = replace(progress, last=last, until=until)
+                self._update(last=self._context.next_position - 1, until=self._context.clock)
         return plan.scan.is_complete
 
     def take_state(self, allowed: TableFilter, most: int) -> offers.Offer:
@@ -225,6 +200,31 @@ class CatchUp:
             return True
         return table_no in self._tx.adopted or mark_of(author, hlc) is not None  # a file shows the state as a whole
 
+    def announce_next_cut(self) -> bool:
+        """Sign a cut for one more table whose history is to be left out (profile §21.4). Return False if none is left.
+
+        If the cut cannot be signed, the history is sent after all.
+        """
+        tx, context = self._tx, self._context
+        for entry in context.tables.registered(tx) if self.omits_to else ():
+            is_sent = context.policy.days(entry.table_class) and self._offered.scope.contains(entry.schema, entry.name)
+            if is_sent and entry.no is not None and entry.no not in self._plan.cut:
+                self._plan.cut.add(entry.no)
+                authors = announce_cut(context, tx, entry)
+                cut = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
+                if authors and (cut is None or cut.authors != authors):
+                    self._update(omits=False)
+                return True
+        return False
+
+    def _update(self, **changes: object) -> None:
+        """Change the stored progress, and that which includes the frames in flight."""
+        stored = catch_ups.sending(self._tx, self._stream.peer)
+        assert stored is not None
+        assert self._progress is not None
+        catch_ups.save_sending(self._tx, self._stream.peer, replace(stored, **changes))
+        self._progress = replace(self._progress, **changes)
+
     # --- History
 
     @property
@@ -251,11 +251,11 @@ class CatchUp:
         before = self._progress
         if before is None or not before.last:
             return None
-        thinned_ms = max(before.thinned_ms, before.until.physical if self.omits_to else 0)
+        omits = self.omits_to > 0
         progress = _after(before, items)
         if progress is None:
-            return Phase(Stage.DONE, 0, 0, before.until, thinned_ms)
+            return Phase(Stage.DONE, 0, 0, before.until, omits)
         if not progress.state_sent:
-            return Phase(Stage.STATE, progress.sent, progress.sent + self._plan.left, progress.until, thinned_ms)
+            return Phase(Stage.STATE, progress.sent, progress.sent + self._plan.left, progress.until, omits)
         total = max(progress.last - progress.start, 0)
-        return Phase(Stage.HISTORY, min(max(cursor - progress.start, 0), total), total, progress.until, thinned_ms)
+        return Phase(Stage.HISTORY, min(max(cursor - progress.start, 0), total), total, progress.until, omits)

@@ -1,4 +1,4 @@
-"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (profile §22)."""
+"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (profile §23)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from meshnode.model.hlc import Hlc, future_limit, split_clock
 from meshnode.store.delivery import catch_ups, inbound
 from meshnode.store.delivery.catch_ups import Receiving
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, history_gaps
-from meshnode.store.log.history_gaps import ALL_TABLES, Gap
+from meshnode.store.log import event_log, gaps, history_gaps
+from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows
 from meshnode.wire.frames import Phase, Stage
@@ -20,10 +20,8 @@ from meshnode.wire.frames import Phase, Stage
 def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, phase: Phase) -> None:
     """Store the phase that a committed batch reported."""
     limit = future_limit(context.env.wall_ms())
-    if thinned_ms := min(phase.thinned_ms, limit.physical):
-        history_gaps.record(tx, ALL_TABLES, Gap(history_gaps.LEFT_OUT, thinned_ms, thinned_ms))
-    if phase.stage is Stage.ORDERED:
-        return
+    if phase.omits:
+        gaps.note_declined_history(tx)
     before, phase = catch_ups.receiving(tx, peer), replace(phase, until=min(phase.until, limit))
     if phase.stage is not Stage.STATE and before is not None and before.phase.stage is Stage.STATE:
         _end_changesets(context, tx, peer, phase.until)
@@ -31,7 +29,7 @@ def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, 
         _end(tx, peer)
     else:
         catch_ups.save_receiving(tx, peer, Receiving(epoch, phase))
-        history_gaps.record(tx, ALL_TABLES, Gap(history_gaps.ARRIVING, phase.until.physical, phase.until.physical))
+        history_gaps.record(tx, None, Gap(history_gaps.ARRIVING, phase.until.physical, phase.until.physical))
 
 
 def abandon(tx: Tx, peer: bytes) -> None:
@@ -51,7 +49,7 @@ def end_if_abandoned(tx: Tx, stream: Stream) -> None:
 def _end(tx: Tx, peer: bytes) -> None:
     catch_ups.save_receiving(tx, peer, None)
     if not catch_ups.all_receiving(tx):
-        history_gaps.remove(tx, history_gaps.ARRIVING)
+        history_gaps.end_arriving(tx)
 
 
 def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:

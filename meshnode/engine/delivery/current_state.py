@@ -1,4 +1,4 @@
-"""Tell the events that make up the current rows from history (profile §22).
+"""Tell the events that make up the current rows from history (profile §23).
 
 Both questions are answered from the rows' merge states, which name the winning events. A covering backfill reads the
 whole log instead, which would make the time to current rows depend on the history.

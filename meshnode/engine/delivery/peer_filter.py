@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from meshnode.model.hlc import Hlc
 from meshnode.model.policy import DAY_MS, NEVER, Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import policies
@@ -27,12 +25,11 @@ class PeerFilter:
     scope: Scope = field(default_factory=Scope)
     features: frozenset[str] = frozenset()  # negotiated with the peer
     history: bool = True  # whether it wants the history in a catch-up
-    newest: Mapping[bytes, Hlc] | None = field(default=None, compare=False)  # `max_hlc` of its hello
 
     @classmethod
     def of(cls, hello: Hello, scope: Scope, features: frozenset[str]) -> PeerFilter:
         """Build the filter for an accepted hello."""
-        return cls(scope, features, NO_HISTORY not in hello.features, hello.max_hlc)
+        return cls(scope, features, NO_HISTORY not in hello.features)
 
     @property
     def offers(self) -> bool:

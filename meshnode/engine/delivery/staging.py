@@ -21,6 +21,7 @@ from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
 from meshnode.store.delivery import frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
 from meshnode.store.delivery.schema_filter import SchemaFilter, resend_if_changed
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import (
     FEATURE_DEFLATE,
@@ -83,6 +84,7 @@ class FrameStager:
         self._in_flight = False
         self._backfill_looked = False
         self._backfill_left = False  # a backfill needs more steps
+        self._backfill_cut = False  # a backfill has signed a history cut, which must precede its events
         self._offer_in_flight = False
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
@@ -225,6 +227,9 @@ class FrameStager:
         return True
 
     def _events_again(self) -> bool:
+        if self._backfill_cut:
+            self._backfill_cut = self._new_records()
+            return True
         due = resend_queue.due(self._tx, self._stream, resend_queue.EVENT, self._batch)
         if not due:
             return self._backfill()
@@ -239,23 +244,22 @@ class FrameStager:
         if self._backfill_looked:
             return False
         self._backfill_looked = True
+        generation = schema_records.generation(self._tx)
         self._backfill_left = backfill.step(self._context, self._tx, self._stream)
+        self._backfill_cut = schema_records.generation(self._tx) != generation
         return True
 
     def _state(self) -> bool:
-        """Stage a catch-up's current state, which moves no cursor (profile §22)."""
-        if (report := self._catch_up.take_thinned_report()) is not None:
-            self._stage_events(outbound_stream.AHEAD, _no_events(), report)
-            return True
+        """Stage a catch-up's current state, which moves no cursor (profile §23)."""
         if not self._catch_up.sends_state:
             return False
         offer = self._catch_up.take_state(self._allowed, self._batch) if self._catch_up.gather() else None
         if offer is not None and offer.positions:
             self._stage_events(outbound_stream.AHEAD, uncached_batch(offer))
-        elif offer is not None and offer.exhausted:
+        elif offer is not None and offer.exhausted and not self._catch_up.announce_next_cut():
             self._stage_events(outbound_stream.STATE_SENT, _no_events())
         else:
-            self._log_scan_pending = True
+            self._log_scan_pending = True  # the next transaction stages any new cut before further events
         return not self._log_scan_pending
 
     def _end_history(self) -> bool:
@@ -326,7 +330,7 @@ class FrameStager:
         frame = Records(epoch=self._epoch, no=self._no + 1, records=offer.data)
         self._add(Items(kind, tuple(offer.positions)), encode_frame(frame))
 
-    def _stage_events(self, kind: int, content: BatchContent, phase: Phase | None = None) -> None:
+    def _stage_events(self, kind: int, content: BatchContent) -> None:
         offer, items = content.offer, Items(kind, tuple(content.offer.positions))
         if self._slots is None:
             self._slots = frontier.read(self._tx)
@@ -339,7 +343,7 @@ class FrameStager:
         if kind == outbound_stream.LIVE:
             frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=offer.data))
         else:
-            frame = encode_frame(self._batch_of(clock, content, phase or self._catch_up.phase(items, self._read_to)))
+            frame = encode_frame(self._batch_of(clock, content, self._catch_up.phase(items, self._read_to)))
         self._add(items, frame)
         self._catch_up.note_staged(items)
 

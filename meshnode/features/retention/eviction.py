@@ -24,6 +24,7 @@ from meshnode.features.retention.sweep import Row, Sweep
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.store.log import pending_evictions, removed_ranges
+from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -69,7 +70,7 @@ def finish_eviction(context: Context, schema: str, name: str) -> None:
 
 
 def compaction(
-    context: Context, schema: str, name: str, unconfirmed: Hlc | None = None, before_ms: int | None = None
+    context: Context, schema: str, name: str, unconfirmed: Hlc | None = None, before_ms: int = NEVER
 ) -> Sweep:
     """Return the sweep that removes a table's superseded events, or those that were superseded before `before_ms`.
 
@@ -78,7 +79,12 @@ def compaction(
     with context.transaction() as tx:
         number = context.tables.number(tx, _registered(context, tx, schema, name))
         return Sweep(
-            context, number, lambda _event, row: not row.needed, removed_ranges.COMPACTED, unconfirmed, before_ms
+            context,
+            number,
+            lambda _event, row: not row.needed,
+            removed_ranges.COMPACTED,
+            unconfirmed,
+            before_ms=before_ms,
         )
 
 
@@ -98,7 +104,8 @@ def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep
         return event.hlc < min(horizon, entry.horizon) and not keeps
 
     assert entry.no is not None
-    return Sweep(context, entry.no, choose, removed_ranges.EVICTED)
+    erased_ms = horizon.physical if everything else 0
+    return Sweep(context, entry.no, choose, removed_ranges.EVICTED, until_ms=horizon.physical, erased_ms=erased_ms)
 
 
 def _registered(context: Context, tx: Tx, schema: str, name: str) -> TableEntry:

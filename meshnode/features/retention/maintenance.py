@@ -21,6 +21,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage
+from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -124,7 +125,7 @@ async def compact_table(
     schema: str,
     name: str,
     *,
-    before_ms: int | None = None,
+    before_ms: int = NEVER,
     is_cancelled: Callable[[], bool] = lambda: False,
 ) -> Sweep:
     """Remove a table's superseded events, or only those that were already superseded at `before_ms`."""

@@ -1,4 +1,4 @@
-"""Store the progress of catch-ups that send current state before history, in both directions (profile §22)."""
+"""Store the progress of catch-ups that send current state before history, in both directions (profile §23)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ class Sending(msgspec.Struct, frozen=True):
     state_sent: bool = False
     refused: bool = False  # the peer rejected or dropped some of them
     omits: bool = False  # the peer asked for no history
-    thinned_ms: int = 0  # see `Phase`
 
 
 class Receiving(msgspec.Struct, frozen=True):

@@ -130,16 +130,6 @@ def origin_of(tx: Tx, position: int) -> tuple[int, int, Hlc] | None:
     return None if row is None else (row[0], row[1], Hlc(from_sql(row[2]), from_sql(row[3])))
 
 
-def has_between(tx: Tx, site_no: int, above: Hlc, until_ms: int, after_position: int) -> bool:
-    """Return whether the site has an event after a log position whose clock is in `(above, until_ms]`."""
-    found = tx.execute(
-        "SELECT 1 FROM meshnode_log WHERE site_no = ? AND (physical, logical) > (?, ?) AND physical <= ?"
-        " AND +position > ? LIMIT 1",
-        (site_no, *map(to_sql, (*above, until_ms)), after_position),
-    )
-    return found.fetchone() is not None
-
-
 def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
     """Return whether any event of the site has this clock."""
     found = tx.execute(

@@ -6,7 +6,7 @@ from typing import Final
 
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store.log import history_gaps, removed_ranges
+from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -15,6 +15,8 @@ _PURGED: Final = "purged_since_"
 _REHYDRATE: Final = "rehydrate_due_"
 _COVERED: Final = "sent_covering_"
 _FORMER_HORIZON: Final = "former_horizon_"
+
+_DECLINED: Final = "declined_history"
 
 _REMOVALS: Final = (
     (removed_ranges.COMPACTED, "its log was compacted"),
@@ -28,7 +30,7 @@ def cause(tx: Tx, membership: Membership, own: bytes, since_ms: int) -> str:
     for why, text in _REMOVALS:
         if removed_ranges.any_of(tx, (why,)):
             return text
-    if history_gaps.has(tx, history_gaps.LEFT_OUT):
+    if has_declined_history(tx):
         return "it caught up without the full history"
     if meta.read_counter(tx, meta.POLICY_GENERATION) > 1:
         return "tables that it opted into came without their history"
@@ -68,6 +70,16 @@ def note_sent_covering(tx: Tx, table_no: int) -> None:
 def has_sent_covering(tx: Tx, table_no: int) -> bool:
     """Return whether a backfill of the table ever left out superseded events."""
     return meta.read(tx, f"{_COVERED}{table_no}") is not None
+
+
+def note_declined_history(tx: Tx) -> None:
+    """Record that a peer leaves superseded events out of a catch-up, as this node asked."""
+    meta.write(tx, _DECLINED, 1)
+
+
+def has_declined_history(tx: Tx) -> bool:
+    """Return whether this node ever caught up without history."""
+    return meta.read(tx, _DECLINED) is not None
 
 
 def note_former_horizon(tx: Tx, table_no: int, horizon: Hlc) -> None:

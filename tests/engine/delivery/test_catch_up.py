@@ -71,7 +71,10 @@ def received(end):
 
 
 def gaps(node):
-    return {gap.reason for gap in read(node, history_gaps.of_table, history_gaps.ALL_TABLES)}
+    with node.context.transaction() as tx:
+        entry = node.context.tables.named(tx, "main", "notes")
+        found = {gap.reason for gap in history_gaps.of_table(tx, entry) if not history_gaps.is_closed(tx, entry, gap)}
+    return found - {history_gaps.OLD_PEER}
 
 
 def finish(*wires):
@@ -162,25 +165,30 @@ def test_a_device_that_declines_history_gets_only_the_rows_until_it_asks(nodes, 
         finish(Wire(author, a))
     b.features = (*b.features, NO_HISTORY)
     finish(wire := Wire(a, b))
-    assert (b.rows(), len(received(wire.right)), gaps(b)) == (a.rows(), ROWS, {history_gaps.LEFT_OUT})
+    assert (b.rows(), len(received(wire.right)), gaps(b)) == (a.rows(), ROWS, {history_gaps.NOT_SENT})
     assert read(b, all_watermarks) == read(a, all_watermarks)
     with b.context.transaction() as tx:
         request_tables_again(b.context, tx, [("main", "notes")], covering=False)
     b.ask()
     finish(wire)
-    assert b.events() == a.events()
+    assert (b.events(), gaps(b)) == (a.events(), set())
 
 
-def test_a_peer_learns_that_its_backlog_was_compacted(nodes):
-    a, b, up_to_date = nodes
+def test_compacting_old_history_leaves_a_gap_only_at_peers_that_lack_some_of_it(nodes):
+    a, far_behind, a_little_behind = nodes
     write_versions(a)
-    finish(earlier := Wire(a, up_to_date))
+    cutoff_ms = a.time.now_ms = a.time.now_ms + 1000
+    a.time.now_ms += 1000
+    write_versions(a, 1)
+    finish(earlier := Wire(a, a_little_behind))
     earlier.cut()
-    sweep = eviction.compaction(a.context, "main", "notes")
+    a.write("row 0", "recent")
+    sweep = eviction.compaction(a.context, "main", "notes", before_ms=cutoff_ms)
     while sweep.step():
         pass
-    finish(Wire(a, b), Wire(a, up_to_date))
-    assert (gaps(b), gaps(up_to_date)) == ({history_gaps.LEFT_OUT}, set())
+    finish(Wire(a, far_behind), Wire(a, a_little_behind))
+    assert gaps(far_behind) == {history_gaps.NOT_SENT}
+    assert a_little_behind.query("SELECT * FROM meshnode_history_gaps") == []
 
 
 @pytest.mark.parametrize("title", ["edited", None])
@@ -226,7 +234,7 @@ def test_a_new_write_overtakes_the_catch_up(tmp_path):
         assert gaps(b) == {history_gaps.ARRIVING}
 
 
-PHASE = {"stage": "state", "done": 1, "total": 2, "until": [5, 0], "thinned_ms": 0}
+PHASE = {"stage": "state", "done": 1, "total": 2, "until": [5, 0], "omits": False}
 BATCH = {"t": "batch", "epoch": bytes(8), "no": 1, "clock": {}, "events": []}
 
 

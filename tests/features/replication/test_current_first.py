@@ -102,7 +102,7 @@ async def test_a_device_without_history_is_in_sync_and_says_what_it_lacks(tmp_pa
             for node in (a, b):
                 assert (await node.wait(timeout_s=PATIENCE_S)).complete
             assert ((await b.status()).events, await b.digest()) == (ROWS, await a.digest())
-            assert "without the full history" in (await past(b, between))[1]
+            assert "left out events" in (await past(b, between))[1]
             await b.revert(TABLE, to_ms=between)
             assert await b.digest() == await a.digest()
             assert not (await b.check()).differences

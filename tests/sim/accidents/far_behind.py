@@ -36,9 +36,9 @@ class MissingHistoryIsKnown(Checker):
     def at_rest(self):
         books = self.world.watch.books
         for node in self.world.live():
-            self.world.happened[LEFT_OUT] += bool(_gaps(node, history_gaps.LEFT_OUT))
+            self.world.happened[LEFT_OUT] += bool(books.left_out[node.number])
             for data in books.left_out[node.number] - books.held[node.number].events.keys():
-                if not any(books.events[data].hlc.physical <= end for end in _gaps(node, history_gaps.LEFT_OUT)):
+                if not any(books.events[data].hlc.physical <= end for end in _gaps(node, history_gaps.NOT_SENT)):
                     self.fail(f"node {node.number} does not know that it lacks {name_of(books.events[data])}")
 
     def restored(self, node):
