@@ -466,7 +466,7 @@ def test_many_events_go_in_bounded_batches(tmp_path: Path) -> None:
         "UPDATE meshnode_outbound SET cursor = 'x'",
         "UPDATE meshnode_outbound SET epoch = x'00'",
         "UPDATE meshnode_staged SET frame = x'a0' WHERE no = 1",
-        "UPDATE meshnode_staged SET items = x'09' WHERE no = 1",
+        "UPDATE meshnode_staged SET items = x'7f' WHERE no = 1",
         "DELETE FROM meshnode_staged WHERE no = 1",
         "UPDATE meshnode_log SET event = x''",
     ],
