@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import closing
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 from meshnode.codec.digest import blake3_256
@@ -76,11 +75,10 @@ def of_row(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, Event]]:
 def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
     """Yield the position and event of a row's events that rank above `rank` but precede a log position."""
     from_ms = to_sql(hlc_of_rank(rank).physical)
-    with closing(row_hashes.candidates_within(tx, table_no, key_bytes, from_ms, before)) as rows:
-        for position, data in rows:
-            event = parse(data)
-            if event.key_bytes == key_bytes and event.rank > rank:
-                yield position, event
+    for position, data in row_hashes.candidates_within(tx, table_no, key_bytes, from_ms, before):
+        event = parse(data)
+        if event.key_bytes == key_bytes and event.rank > rank:
+            yield position, event
 
 
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:

@@ -7,9 +7,9 @@ is. A lookup takes one seek per range. Hashes can collide, so callers compare th
 from __future__ import annotations
 
 import logging
-import sqlite3
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from typing import Final
 
 from meshnode.errors import EnvelopeError
@@ -68,10 +68,13 @@ def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes
     return tx.execute(_CANDIDATES, (_hash(table_no, key_bytes), table_no)).fetchall()  # type: ignore[no-any-return]
 
 
-def candidates_within(tx: Tx, table_no: int, key_bytes: bytes, from_ms: int | bytes, before: int) -> sqlite3.Cursor:
-    """Select lazily those `candidates` that are dated from `from_ms` on and precede a log position."""
+def candidates_within(
+    tx: Tx, table_no: int, key_bytes: bytes, from_ms: int | bytes, before: int
+) -> Iterator[tuple[int, bytes]]:
+    """Yield those `candidates` that are dated from `from_ms` on and precede a log position."""
     sql = f"{_CANDIDATES} WHERE entry.position < ? AND physical >= ?"
-    return tx.execute(sql, (_hash(table_no, key_bytes), table_no, before, from_ms))  # type: ignore[no-any-return]
+    with closing(tx.execute(sql, (_hash(table_no, key_bytes), table_no, before, from_ms))) as rows:
+        yield from rows
 
 
 def _entries(rows: Iterable[tuple[int, object, object]]) -> Iterator[tuple[int, int, int]]:
