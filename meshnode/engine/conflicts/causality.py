@@ -13,6 +13,8 @@ An event that arrives for the second time, after an eviction or a restore, gives
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import AckRange, acked_by, first_acked, was_sent
@@ -21,7 +23,7 @@ from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import ack_history, bundles, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, replay_bounds
+from meshnode.store.log import event_log, gaps, history_gaps, replay_bounds
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -70,6 +72,11 @@ class Concurrency:
             first is None or hlc <= first
         )
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
+
+    @cached_property
+    def lacks_history(self) -> bool:
+        """Whether a catch-up has brought current state without the events that it replaced (profile §23)."""
+        return history_gaps.is_arriving(self._tx) or gaps.has_declined_history(self._tx)
 
     def position(self, rank: Rank) -> int | None:
         """Return the log position of an event, or None if it is not in the log."""

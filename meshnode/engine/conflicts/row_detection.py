@@ -152,7 +152,10 @@ class RowConflicts:
             self._record(found)
 
     def _was_replaced(self, found: DetectedConflict) -> bool:
-        """Return whether their write was overtaken by its author's next one, or by one that we had when we wrote."""
+        """Return whether their write was overtaken by its author's next one.
+
+        After a catch-up has put current state first, any write that we had when we wrote counts too.
+        """
         theirs, arrived = found.theirs, self._evidence.position(found.theirs.rank)
         if arrived is None or self._entry.no is None:
             return False
@@ -160,7 +163,9 @@ class RowConflicts:
             {found.column} if found.column is not None else set(theirs.value if isinstance(theirs.value, dict) else ())
         )
         for position, event in event_log.later_of_row(self._tx, self._entry.no, self._key_bytes, theirs.rank, arrived):
-            if event.site != self._own and (event.site == theirs.site or position < found.position):
+            if event.site != self._own and (
+                event.site == theirs.site or (position < found.position and self._evidence.lacks_history)
+            ):
                 left.difference_update(event.columns or ())
                 if event.columns is None or (not left and (found.column is not None or theirs.is_write)):
                     return True
