@@ -102,6 +102,7 @@ class CatchUp:
         self._plan = plans[stream.key]
         self._progress = catch_ups.sending(tx, stream.peer) if self._plan.is_active else None
         self._plan.is_active = self._progress is not None
+        self._is_state_acknowledged = self._progress is not None and self._progress.state_sent
         for row in staged:
             self.note_staged(row.items)
         # A peer with an open request may have dropped events, and its answer relies on the stream to send the rest.
@@ -236,7 +237,14 @@ class CatchUp:
     def omits_to(self) -> int:
         """The log position up to which history is left out, or 0. Offers up to it must not outlast the catch-up."""
         progress = self._progress
-        return progress.last if progress is not None and progress.omits and not self._offered.history else 0
+        if progress is None or progress.refused or self._offered.history:
+            return 0
+        return progress.last if progress.omits else 0
+
+    @property
+    def awaits_state_ack(self) -> bool:
+        """Whether history must wait, because it may be left out only once the peer has accepted what replaces it."""
+        return self.sends_history and self.omits_to > 0 and not self._is_state_acknowledged
 
     def skip(self) -> Callable[[int], bool] | None:
         """Return the test for log positions that the stream may pass, or None if it must send them all."""

@@ -16,7 +16,7 @@ from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank, beyond_skew, hlc_of_rank
+from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import event_log, gaps
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -134,7 +134,6 @@ class Superseded:
         self._peer = peer
         self._last = last
         self._rows = _Rows(context, tx)
-        self._now_ms = context.env.wall_ms()
         self._winners: dict[tuple[int, bytes], list[Event]] = {}
         self._noted: set[int] = set()
 
@@ -177,6 +176,6 @@ class Superseded:
                 yield event
 
     def _is_final(self, event: Event) -> bool:
-        """Return whether the peer is sent this event and can be expected to apply it."""
+        """Return whether the peer was sent this event, and it still counts."""
         is_revoked = self._context.membership.judge(event.site, event.hlc) is not None
-        return not (is_revoked or event.site == self._peer or beyond_skew(event.hlc.physical, self._now_ms))
+        return not (is_revoked or event.site == self._peer)

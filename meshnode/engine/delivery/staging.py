@@ -252,6 +252,7 @@ class FrameStager:
     def _state(self) -> bool:
         """Stage a catch-up's current state, which moves no cursor (profile §23)."""
         if not self._catch_up.sends_state:
+            self._log_scan_pending = self._catch_up.awaits_state_ack
             return False
         offer = self._catch_up.take_state(self._allowed, self._batch) if self._catch_up.gather() else None
         if offer is not None and offer.positions:

@@ -14,7 +14,9 @@ from meshnode.engine.delivery import catch_up, current_state, staging
 from meshnode.engine.delivery.current_state import PositionSet
 from meshnode.errors import ProtocolError
 from meshnode.features.retention import eviction
+from meshnode.limits import SKEW_MS
 from meshnode.model.conflict import Status
+from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import catch_ups, offers
 from meshnode.store.log import history_gaps
@@ -172,6 +174,16 @@ def test_a_device_that_declines_history_gets_only_the_rows_until_it_asks(nodes, 
     b.ask()
     finish(wire)
     assert (b.events(), gaps(b)) == (a.events(), set())
+
+
+def test_history_is_not_left_out_for_a_write_that_the_peer_rejects(nodes):
+    a, b, _ = nodes
+    write_versions(a)
+    a.context.clock = Hlc(a.time.now_ms + 2 * SKEW_MS, 0)
+    a.write("row 0", "from the future")
+    b.features = (*b.features, NO_HISTORY)
+    finish(Wire(a, b))
+    assert b.rows()["row 0"] == f"version {VERSIONS - 1}"
 
 
 def test_compacting_old_history_leaves_a_gap_only_at_peers_that_lack_some_of_it(nodes):

@@ -1,4 +1,4 @@
-"""Devices fall far behind and catch up with current state first. In every third run, one asks for no history."""
+"""Devices fall far behind and catch up with current state first. In half the runs, most ask for no history."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _gaps(node, reason):
 
 def _adapt(plan):
     trouble = tuple((dict(plan.trouble) | EXTRA_TROUBLE).items())
-    declines = frozenset({2}) if plan.bursts % 3 == 0 else frozenset()
+    declines = frozenset(range(2, 9)) if plan.bursts % 2 == 0 else frozenset()
     # Without the feature `offer`, a node's own events come back only from its direct peers.
     mixed = plan.mixed and not declines
     return replace(plan, trouble=trouble, catch_up_backlog=2, declines_history=declines, mixed=mixed)
@@ -74,6 +74,9 @@ def _adapt(plan):
 def _schedule(world):
     if world.plan.declines_history:
         world.watch.books.thinned |= set(SHAPES)
+    for node in world.nodes[:2]:  # a backlog that is mostly history, for the first connections
+        for _ in range(6):
+            world.workload.burst(node)
 
 
 def _state_advances_watermarks():
