@@ -129,8 +129,9 @@ def _row(name: str, each: Alternative, options: argparse.Namespace) -> dict[str,
 
 def _print(rows: Sequence[dict[str, object]]) -> None:
     names = {
-        "peer": "peer", "author_per_s": "author/s", "catch_up_per_s": "catch-up/s", "live_median_ms": "live ms",
-        "live_p99_ms": "99 % ms", "peak_mb": "peak MB", "bytes_per_change": "bytes each", "note": "what it is",
+        "peer": "peer", "author_per_s": "author/s", "current_per_s": "current/s", "catch_up_per_s": "catch-up/s",
+        "live_median_ms": "live ms", "live_p99_ms": "99 % ms", "peak_mb": "peak MB", "bytes_per_change": "bytes each",
+        "note": "what it is",
     }  # fmt: skip
     cells = [list(names.values())]
     for row in rows:

@@ -29,6 +29,7 @@ class Result:
     """The measurements of one system."""
 
     author_per_s: float
+    current_per_s: float  # until the rows are current, which may be before their history has arrived
     catch_up_per_s: float
     live_median_ms: float
     live_p99_ms: float
@@ -102,7 +103,7 @@ def run(command: Sequence[str], folder: Path, environment: dict[str, str], chang
             b.get("up")
             time.sleep(0.3)
             b.say("go")
-            catch_up_s = b.get("catchup_s")["catchup_s"]
+            caught_up = b.get("catchup_s")
             size = sum(each.stat().st_size for each in (folder / "b").rglob("*") if each.is_file())
             time.sleep(0.3)
             a.say("live")
@@ -115,7 +116,8 @@ def run(command: Sequence[str], folder: Path, environment: dict[str, str], chang
                     peer.end()
     return Result(
         author_per_s=changes / author_s,
-        catch_up_per_s=changes / catch_up_s,
+        current_per_s=changes / caught_up.get("current_s", caught_up["catchup_s"]),
+        catch_up_per_s=changes / caught_up["catchup_s"],
         live_median_ms=median(late),
         live_p99_ms=percentile(late, 0.99),
         peak_mb=peak_mb,

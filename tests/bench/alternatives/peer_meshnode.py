@@ -9,6 +9,7 @@ from mesh_homes import ADDRESS, TABLE, both, own
 from peer import (
     BATCH,
     GAP_S,
+    KEYS,
     LIVE,
     PORT,
     ROLE,
@@ -69,6 +70,10 @@ async def receiver() -> None:
         with open_read_only(home.database_path) as database:
             before, begun = log_end(database), now()
             await node.set_online(True)
+            current = f"SELECT count(*) FROM {TABLE} WHERE i >= {N - KEYS}"
+            while log_end(database) - before < KEYS or database.execute(current).fetchone()[0] < KEYS:  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
+            current_s = now() - begun
             while log_end(database) - before < N:  # noqa: ASYNC110  # a look that costs A nothing
                 await asyncio.sleep(0.005)
             seconds = now() - begun
@@ -77,7 +82,7 @@ async def receiver() -> None:
         check((name, dict(zip(names[1:], values, strict=True))) for name, *values in rows)
         late: list[float] = []
         following = asyncio.create_task(follow(node, late))
-        emit(catchup_s=seconds, rss_kb=maxrss_kb())
+        emit(catchup_s=seconds, current_s=current_s, rss_kb=maxrss_kb())
         await following
         emit(lat_ms=late)
         await told("quit")

@@ -6,6 +6,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from meshnode.engine.delivery import catch_up_receiver, current_state, inbox
+from meshnode.limits import LIVE_BACKLOG
 from meshnode.store.delivery import catch_ups
 from meshnode.store.log import history_gaps
 from meshnode.sync.effects import Commit
@@ -68,7 +69,8 @@ def _adapt(plan):
     declines = frozenset(range(2, 9)) if plan.bursts % 2 == 0 else frozenset()
     # Without the feature `offer`, a node's own events come back only from its direct peers.
     mixed = plan.mixed and not declines
-    return replace(plan, trouble=trouble, catch_up_backlog=2, declines_history=declines, mixed=mixed)
+    live = plan.live_backlog if plan.members > 3 else LIVE_BACKLOG  # live frames would carry most of a short log
+    return replace(plan, trouble=trouble, catch_up_backlog=2, declines_history=declines, mixed=mixed, live_backlog=live)
 
 
 def _schedule(world):
@@ -93,19 +95,20 @@ def _state_advances_watermarks():
 ACCIDENT = Accident(
     schedule=_schedule,
     adapt=_adapt,
+    seeds=(10, 49, 59),
     expected=frozenset({STATE, DONE, LEFT_OUT}),
     checkers=(MissingHistoryIsKnown,),
     faults={
         "current state advances watermarks": PlantedFault(
-            patch=_state_advances_watermarks, checker="WatermarksTrue", seed=1
+            patch=_state_advances_watermarks, checker="WatermarksTrue", seed=59
         ),
         "history is skipped as if it went ahead": PlantedFault(
             patch=lambda: patch.object(current_state.Superseded, "omit", return_value=True),
             checker="CursorsBehindPeers",
-            seed=1,
+            seed=10,
         ),
         "the gap is never closed": PlantedFault(
-            patch=lambda: patch.object(catch_up_receiver, "_end"), checker="MissingHistoryIsKnown", seed=1
+            patch=lambda: patch.object(catch_up_receiver, "_end"), checker="MissingHistoryIsKnown", seed=59
         ),
     },
 )
