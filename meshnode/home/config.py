@@ -20,6 +20,7 @@ from meshnode.net.host.wifi_policy import WifiPolicy
 PORT_MAX = 65535
 QUOTA_MIB_MAX = 2**30
 REPLAY_BUDGET_DAYS = 90  # maximum (NEOTH)
+HISTORY_DAYS = 36_500  # maximum
 DISABLED = "the mesh is disabled on this device"
 ENABLE_HINT = "run `meshnode config set enabled true` and restart the node"
 SHOWN_CHARACTERS = 60  # of a value quoted in an error
@@ -111,6 +112,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     attachments_on_demand: Annotated[
         list[str], _live('tables whose attachments are downloaded only when read, as "schema.table" patterns')
     ] = []
+    history_days: Annotated[
+        int,
+        msgspec.Meta(ge=0, le=HISTORY_DAYS),
+        _live("days for which overwritten and deleted values are kept; 0 keeps them for ever"),
+    ] = 0
+    fetch_history: Annotated[
+        bool, _at_start("when far behind, fetch the history after the current rows; false fetches only the rows")
+    ] = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,6 +234,8 @@ def _errors(config: Config) -> Iterator[str]:
     if not 0 <= config.replay_budget_days <= REPLAY_BUDGET_DAYS:
         yield f"replay_budget_days must be 1 to {REPLAY_BUDGET_DAYS} or 0 (no limit), not {config.replay_budget_days}"
     yield from _transport_errors(config)
+    if not 0 <= config.history_days <= HISTORY_DAYS:
+        yield f"history_days must be a number from 0 to {HISTORY_DAYS}, not {config.history_days}"
     yield from _ssid_errors(config.trusted_ssids)
     for setting in ("scope", "attachments_on_demand"):
         for pattern in getattr(config, setting):

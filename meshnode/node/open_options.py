@@ -45,6 +45,8 @@ class Settings(TypedDict, total=False):
     replay_budget_days: int
     blob_quota_mib: int
     attachments_on_demand: list[str]
+    history_days: int
+    fetch_history: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,8 @@ An event that arrives for the second time, after an eviction or a restore, gives
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import AckRange, acked_by, first_acked, was_sent
@@ -22,7 +24,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.blobs import holders, references
 from meshnode.store.delivery import ack_history, bundles, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, replay_bounds
+from meshnode.store.log import event_log, gaps, history_gaps, replay_bounds
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -81,6 +83,11 @@ class Concurrency:
             self._without_blobs[site] = number is not None and holders.is_unsupported(self._tx, number)
         position = self.position(ours) if self._without_blobs[site] else None
         return position is not None and bool(references.at(self._tx, position))
+
+    @cached_property
+    def lacks_history(self) -> bool:
+        """Whether a catch-up has brought current state without the events that it replaced (profile §25)."""
+        return history_gaps.is_arriving(self._tx) or gaps.has_declined_history(self._tx)
 
     def position(self, rank: Rank) -> int | None:
         """Return the log position of an event, or None if it is not in the log."""
@@ -146,5 +153,5 @@ class Concurrency:
         except CorruptStateError:  # assume that everything was sent; the sender reports the damage
             return self._context.next_position, frozenset()
         passed = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
-        events = (outbound_stream.LIVE, outbound_stream.EVENTS_RESENT)
+        events = (*outbound_stream.OVERTAKING, outbound_stream.EVENTS_RESENT)
         return passed, frozenset(at for each in staged if each.items.kind in events for at in each.items.positions)

@@ -10,7 +10,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.wire.frames import FEATURE_OFFER
+from meshnode.wire.frames import FEATURE_OFFER, NO_HISTORY, Hello
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
@@ -24,6 +24,12 @@ class PeerFilter:
 
     scope: Scope = field(default_factory=Scope)
     features: frozenset[str] = frozenset()  # negotiated with the peer
+    history: bool = True  # whether it wants the history in a catch-up
+
+    @classmethod
+    def of(cls, hello: Hello, scope: Scope, features: frozenset[str]) -> PeerFilter:
+        """Build the filter for an accepted hello."""
+        return cls(scope, features, NO_HISTORY not in hello.features)
 
     @property
     def offers(self) -> bool:

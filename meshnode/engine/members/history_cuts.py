@@ -71,7 +71,10 @@ def announce_unmeasured_gaps(context: Context, tx: Tx, entry: TableEntry) -> Non
 def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None:
     """Record a gap if a member's cut covers events that have not arrived here yet."""
     entry = context.tables.entry(tx, cut.schema, cut.table)
-    pending = tuple(each for each in cut.authors if _watermark(context, tx, entry, each.site) < each.newest)
+    beyond = Hlc(max(cut.until_ms, cut.erased_ms) + 1, 0)  # nothing from here on is left out
+    pending = tuple(
+        each for each in cut.authors if _watermark(context, tx, entry, each.site) < min(each.newest, beyond)
+    )
     if pending:
         newest_ms = max(each.newest.physical for each in cut.authors)
         until_ms = min(cut.until_ms, max(each.newest.physical for each in pending))
@@ -88,7 +91,8 @@ def _watermark(context: Context, tx: Tx, entry: TableEntry, site: bytes) -> Hlc:
 
 def _unmeasured_gaps(tx: Tx, entry: TableEntry) -> list[Gap]:
     gaps = history_gaps.of_table(tx, entry)
-    return [gap for gap in gaps if gap.expected is None and gap.reason != history_gaps.OLD_PEER]
+    unproven = (history_gaps.OLD_PEER, history_gaps.ARRIVING)
+    return [gap for gap in gaps if gap.expected is None and gap.reason not in unproven]
 
 
 def _added(earlier: Iterable[AuthorSum], later: Iterable[AuthorSum]) -> tuple[AuthorSum, ...]:

@@ -27,6 +27,7 @@ _CAUSES: Final = {
     history_gaps.EVICTED_ALL: "old events were evicted",
     removed_ranges.LOST: "events were lost to damage",
     history_gaps.OPTED_IN: "this device opted into the table later",
+    history_gaps.ARRIVING: "the current rows came first, and older events have not all arrived",
     _NOT_SYNCED: "the table was not synced yet",
 }
 _PEER_CAUSES: Final = {

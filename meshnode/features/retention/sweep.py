@@ -49,7 +49,10 @@ Choice = Callable[[Event, Row], bool]
 
 
 class Sweep:
-    """One pass over a table. Call `step` until it returns False, and always call `finish`."""
+    """One pass over a table. Call `step` until it returns False, and always call `finish`.
+
+    Events dated from `before_ms` on stay and supersede nothing, so the rows of any later time can still be rebuilt.
+    """
 
     def __init__(
         self,
@@ -61,6 +64,7 @@ class Sweep:
         *,
         until_ms: int = history_gaps.NEVER,
         erased_ms: int = 0,
+        before_ms: int = history_gaps.NEVER,
     ) -> None:
         self.events = 0
         self.bytes = 0
@@ -69,8 +73,9 @@ class Sweep:
         self._choice = choice
         self._why = why
         self._unconfirmed = unconfirmed  # see `NeededByRow`
-        self._announce = partial(announce_cut, until_ms=until_ms, erased_ms=erased_ms)
+        self._announce = partial(announce_cut, until_ms=min(until_ms, before_ms), erased_ms=erased_ms)
         self._expected: tuple[AuthorSum, ...] | None = None  # the table's events before the first removal
+        self._before_ms = before_ms
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
@@ -142,6 +147,8 @@ class Sweep:
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
             if key in waiting:
                 continue  # its newest events are not merged yet, so the row still shows older ones
+            if event.hlc.physical >= self._before_ms:
+                continue
             if key not in withheld:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 withheld = {key: reason is not None}
@@ -186,4 +193,4 @@ class Sweep:
         latest = state.upsert or state.tombstone
         if needed or latest is None:
             return Gap(history_gaps.EVICTED_ALL, event.hlc.physical)
-        return Gap(self._why, event.hlc.physical, hlc_of_rank(latest).physical)
+        return Gap(self._why, event.hlc.physical, min(hlc_of_rank(latest).physical, self._before_ms))

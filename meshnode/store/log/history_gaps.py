@@ -24,6 +24,7 @@ NEVER: Final = 2**63 - 1
 EVICTED_ALL: Final = "evicted all"
 OPTED_IN: Final = "opted in"  # under an older release
 NOT_SENT: Final = "not sent"
+ARRIVING: Final = "arriving"  # a catch-up has sent current state, and the history is still to come
 OLD_PEER: Final = "old peer"  # not known to be a gap: the peer's release does not report what it drops
 
 # Two halves, because SQLite's sum() fails on overflow.
@@ -61,6 +62,16 @@ def record(tx: Tx, entry: TableEntry | None, gap: Gap) -> None:
 def record_loss(tx: Tx, until_ms: int) -> None:
     """Record that damage may have taken any event up to this time."""
     record(tx, None, Gap(removed_ranges.LOST, until_ms))
+
+
+def end_arriving(tx: Tx) -> None:
+    """Remove the gap that catch-ups left, now that they have all ended."""
+    tx.execute("DELETE FROM meshnode_history_gaps WHERE reason = ?", (ARRIVING,))
+
+
+def is_arriving(tx: Tx) -> bool:
+    """Return whether a catch-up has yet to bring history."""
+    return bool(_read(tx, "reason = ?", ARRIVING))
 
 
 def of_table(tx: Tx, entry: TableEntry) -> list[Gap]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from typing import Final
 
 from meshnode.errors import EnvelopeError
@@ -65,6 +66,15 @@ def build(tx: Tx) -> None:
 def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes]]:
     """Return the position and bytes of a row's events, and of any whose hash is the same."""
     return tx.execute(_CANDIDATES, (_hash(table_no, key_bytes), table_no)).fetchall()  # type: ignore[no-any-return]
+
+
+def candidates_within(
+    tx: Tx, table_no: int, key_bytes: bytes, from_ms: int | bytes, before: int
+) -> Iterator[tuple[int, bytes]]:
+    """Yield those `candidates` that are dated from `from_ms` on and precede a log position."""
+    sql = f"{_CANDIDATES} WHERE entry.position < ? AND physical >= ?"
+    with closing(tx.execute(sql, (_hash(table_no, key_bytes), table_no, before, from_ms))) as rows:
+        yield from rows
 
 
 def _entries(rows: Iterable[tuple[int, object, object]]) -> Iterator[tuple[int, int, int]]:
