@@ -67,6 +67,7 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
             return False
         removed += sweep.bytes
     if removed:
+        await maintenance.collect_blobs(storage)
         encrypted = storage.file.key is not None
         for warning in await storage.write(
             lambda engine: disk_space.shrink(engine.context, names, removed, encrypted=encrypted, min_gain=MIN_GAIN)
