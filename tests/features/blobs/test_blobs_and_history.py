@@ -10,6 +10,9 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 
 
+pytestmark = pytest.mark.slow
+
+
 async def write_versions(node, table):
     """Leave the rows with a large value replaced by a large one, by a small one, and replacing a small one."""
     for version in range(5):
