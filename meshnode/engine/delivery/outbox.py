@@ -71,8 +71,7 @@ def advance(
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        found = _settled(context, tx, stream, epoch, settled)
-        if found is None:
+        if (found := _settled(context, tx, stream, epoch, settled)) is None:
             return None
         before, outbound, known = found
         if retry:

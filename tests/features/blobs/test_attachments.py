@@ -37,6 +37,7 @@ async def test_every_kind_of_source_gives_the_same_attachment_stored_once(tmp_pa
         assert await read(a, await a.add_attachment(b"")) == b""
 
 
+@pytest.mark.slow
 async def test_eager_and_on_demand_downloads():
     async with LocalMesh("a", "b", "c") as mesh:
         a, b, c = mesh
