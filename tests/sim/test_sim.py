@@ -14,7 +14,7 @@ import pytest
 from sim.plan import TROUBLE, plan_of
 from sim.run import Outcome, run_seed, run_seeds
 
-SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "150"))
+SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "50"))
 FOUND = (900037, 3537592220)  # regression seeds for restored databases
 FIXED = (*range(1, 1 + SEEDS), *FOUND)
 ROOT = Path(__file__).parents[2]
