@@ -9,7 +9,6 @@ from meshnode.model.policy import DAY_MS
 from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 
-
 pytestmark = pytest.mark.slow
 
 
