@@ -16,7 +16,19 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from support.nodes import COLUMNS, KEY, TABLE, add_notes, free_port, linked, loopback, note, pair_of_homes, until
+from support.nodes import (
+    COLUMNS,
+    KEY,
+    PATIENCE_S,
+    TABLE,
+    add_notes,
+    free_port,
+    linked,
+    loopback,
+    note,
+    pair_of_homes,
+    until,
+)
 from support.seeded import random_bytes
 
 from meshnode import Home, Node
@@ -417,7 +429,9 @@ async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Pat
     async with Node(homes[0], config=loopback(port=ports[0])) as a:
         async with Node(homes[1], config=loopback(ports[0], port=ports[1])) as b:
             await linked(b, a)
-            view = await b.doctor()
+            async with asyncio.timeout(PATIENCE_S):  # both nodes dial, and the second link may still replace the first
+                while of(view := await b.doctor(), "links")[0] != "pass":  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
             assert view.running
             told = {each.check: each.verdict for each in view.findings if each.check != "recovery"}
             assert told.pop("membership") == "warn"  # one authority
