@@ -55,10 +55,23 @@ def seal(
     content_type: str, kid: bytes, payload: bytes, *, external_aad: bytes, sign: Callable[[bytes], bytes]
 ) -> bytes:
     """Sign `payload` and return the encoded message."""
+    return seal_all(content_type, kid, [payload], external_aad=external_aad, sign=sign)[0]
+
+
+def seal_all(
+    content_type: str, kid: bytes, payloads: Iterable[bytes], *, external_aad: bytes, sign: Callable[[bytes], bytes]
+) -> list[bytes]:
+    """Sign each payload and return the encoded messages."""
     opening = _prefix(content_type) + kid
-    payload_item = byte_string(payload)
-    signature = sign(_SIGNATURE1 + opening[1:] + byte_string(external_aad) + payload_item)
-    return opening + _EMPTY_MAP + payload_item + _SIGNATURE_HEAD + signature
+    context = _SIGNATURE1 + opening[1:] + byte_string(external_aad)
+    items = list(map(byte_string, payloads))
+    return [b"".join((opening, _EMPTY_MAP, item, _SIGNATURE_HEAD, sign(context + item))) for item in items]
+
+
+def largest_payload(content_type: str, limit: int) -> int:
+    """Return the size of the largest payload whose message fits in `limit` bytes."""
+    room = limit - len(_prefix(content_type)) - KID_BYTES - len(_EMPTY_MAP) - _TAIL
+    return room - len(head(0x40, room))
 
 
 def content_type_of_untrusted(data: bytes, candidates: Iterable[str]) -> str | None:

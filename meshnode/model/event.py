@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
+from msgspec.structs import astuple
 
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
@@ -54,6 +55,7 @@ _LAYOUT_CACHE_SIZE: Final = 128  # at most 100 KiB each, so a peer that invents 
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
 _REFERENCE_BYTES: Final = REFERENCE_SUFFIX.encode()
+_PAYLOAD_BYTES: Final = cose.largest_payload(CONTENT_TYPE, EVENT_BYTES)
 _SMALLEST_MOVED: Final = 2 * KIB  # 256 values below this size leave half an event for the key
 _RESERVED_STARTS: Final = (b"sqlite_", b"meshnode_")
 
@@ -80,6 +82,19 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     def rank(self) -> Rank:
         """The sort key: the clock followed by the event id (profile §1)."""
         return rank_bytes(self.hlc, self.site, self.event_id)
+
+
+class Draft(msgspec.Struct, frozen=True, gc=False):
+    """An event that is encoded but not yet signed."""
+
+    payload: bytes
+    schema: str
+    table: str
+    key: dict[str, KeyValue] | None
+    key_bytes: bytes
+    columns: dict[str, Cell] | None
+    hlc: Hlc
+    referring: tuple[str, ...]
 
 
 class _Layout(NamedTuple):
@@ -186,18 +201,40 @@ def author_event(
     hlc: Hlc,
     store: Callable[[str | bytes], LargeValue] | None = None,
 ) -> Event:
-    """Sign an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile.
+    """Draft and sign one event."""
+    return sign_drafts(key, mesh_id, [draft_event(schema, table, row_key, columns, hlc, store)])[0]
+
+
+def sign_drafts(key: SiteKey, mesh_id: bytes, drafts: Sequence[Draft]) -> list[Event]:
+    """Sign a batch. As in `open_events_untrusted`, running libsodium apart from other work is faster."""
+    site = key.site
+    signed = cose.seal_all(CONTENT_TYPE, site, [each.payload for each in drafts], external_aad=mesh_id, sign=key.sign)
+    return [
+        Event(site, blake3_256(data), data, *astuple(draft)[1:]) for draft, data in zip(drafts, signed, strict=True)
+    ]
+
+
+def draft_event(
+    schema: str,
+    table: str,
+    row_key: Mapping[str, KeyValue] | None,
+    columns: Mapping[str, Cell] | None,
+    hlc: Hlc,
+    store: Callable[[str | bytes], LargeValue] | None = None,
+) -> Draft:
+    """Encode an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile.
 
     If the event would be too large, its largest values are replaced by the references that `store` returns.
     """
     movable = _movable(columns) if columns and store else []
     while True:
-        if sum(size for size, _ in movable) <= EVENT_BYTES:
-            event = _sign(key, mesh_id, schema, table, row_key, columns, hlc)
-            if len(event.data) <= EVENT_BYTES:
-                return event
+        if not movable or sum(size for size, _ in movable) <= EVENT_BYTES:
+            draft = _draft(schema, table, row_key, columns, hlc)
+            if len(draft.payload) <= _PAYLOAD_BYTES:
+                return draft
             if not movable:
-                raise UsageError(f"this write needs an event of {len(event.data)} bytes; the limit is {EVENT_BYTES}")
+                size = len(draft.payload) + EVENT_BYTES - _PAYLOAD_BYTES
+                raise UsageError(f"this write needs an event of {size} bytes; the limit is {EVENT_BYTES}")
         assert columns
         assert store
         name = movable.pop()[1]
@@ -219,15 +256,9 @@ def _movable(columns: Mapping[str, Any]) -> list[tuple[int, str]]:
     return sorted(sizes)
 
 
-def _sign(
-    key: SiteKey,
-    mesh_id: bytes,
-    schema: str,
-    table: str,
-    row_key: Mapping[str, KeyValue] | None,
-    columns: Mapping[str, Cell] | None,
-    hlc: Hlc,
-) -> Event:
+def _draft(
+    schema: str, table: str, row_key: Mapping[str, KeyValue] | None, columns: Mapping[str, Cell] | None, hlc: Hlc
+) -> Draft:
     try:
         ordered_key = None if row_key is None else _ordered(row_key)
         ordered = None if columns is None else _ordered(columns)
@@ -237,10 +268,10 @@ def _sign(
         payload = _encode(schema, table, key_bytes, ordered, *hlc)
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
-    data, referring = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign), _NO_COLUMNS
+    referring = _NO_COLUMNS
     if ordered and _REFERENCE_BYTES in payload:
         ordered, referring = decode_references_untrusted(ordered)
-    return Event(key.site, blake3_256(data), data, schema, table, ordered_key, key_bytes, ordered, hlc, referring)
+    return Draft(payload, schema, table, ordered_key, key_bytes, ordered, hlc, referring)
 
 
 def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -18,12 +18,12 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.blobs import LargeValue, blob_of
 from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
-from meshnode.model.event import Cell, Event, KeyValue, author_event
+from meshnode.model.event import Cell, Draft, Event, KeyValue, draft_event, sign_drafts
 from meshnode.model.formatting import key_text, quoted
 from meshnode.model.hlc import Hlc
 from meshnode.model.origin_keys import ORIGIN, may_sign
 from meshnode.model.scope import Scope
-from meshnode.model.site import SiteKey, site_text
+from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal
 from meshnode.model.verdict import Verdict
 from meshnode.store.blobs import content, large_values
@@ -69,9 +69,10 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         _check_origin(change, destination, key.site)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
     if changeset:
-        events = list(_author_changeset(context, key, ((now_ms, change) for change in changes), store))
+        drafts = list(_draft_changeset(context, ((now_ms, change) for change in changes), store))
     else:
-        events = [_author(context, key, change, context.tick(now_ms), store) for change in changes]
+        drafts = [_draft(change, context.tick(now_ms), store) for change in changes]
+    events = sign_drafts(key, context.mesh_id, drafts)
     for event in events:
         if event.referring:
             _check_references(tx, event)
@@ -119,8 +120,8 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
     """
     assert context.key is not None
     # The application has committed these values, so the quota cannot refuse them.
-    events, count = _author_changeset(context, context.key, changes, partial(large_values.store, tx)), 0
-    while page := list(islice(events, BATCH_EVENTS)):
+    drafts, count = _draft_changeset(context, changes, partial(large_values.store, tx)), 0
+    while page := sign_drafts(context.key, context.mesh_id, list(islice(drafts, BATCH_EVENTS))):
         batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None, captured=True)
         judgements = batch.run([VerifiedEvent(event, context.generation) for event in page])
         for event, judgement in zip(page, judgements, strict=True):
@@ -130,22 +131,20 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
     return count
 
 
-def _author_changeset(
-    context: Context, key: SiteKey, changes: Iterable[tuple[int, LocalChange]], store: Store
-) -> Iterator[Event]:
+def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]], store: Store) -> Iterator[Draft]:
     clock: ChangesetClock | None = None
     for change, following in pairwise(chain(changes, [None])):
         assert change is not None
         at_ms = change[0]
         if clock is None and following is None:
-            yield _author(context, key, change[1], context.tick(at_ms), store)
+            yield _draft(change[1], context.tick(at_ms), store)
             return
         nonce = context.next_position + context.counters.stride.step
-        clock = clock or ChangesetClock(key.site, context.next_hlc(at_ms), nonce)
+        clock = clock or ChangesetClock(context.site, context.next_hlc(at_ms), nonce)
         last = following is None or clock.issued == MAX_EVENTS - 1
         hlc = clock.next(at_ms, last=last)
         context.clock = clock.end
-        yield _author(context, key, change[1], hlc, store)
+        yield _draft(change[1], hlc, store)
         if last:
             clock = None
 
@@ -163,17 +162,8 @@ def _with_tokens(
     ]
 
 
-def _author(context: Context, key: SiteKey, change: LocalChange, hlc: Hlc, store: Store) -> Event:
-    return author_event(
-        key,
-        context.mesh_id,
-        schema=change.schema,
-        table=change.table,
-        row_key=change.key,
-        columns=change.columns,
-        hlc=hlc,
-        store=store,
-    )
+def _draft(change: LocalChange, hlc: Hlc, store: Store) -> Draft:
+    return draft_event(change.schema, change.table, change.key, change.columns, hlc, store)
 
 
 def _store_within_quota(tx: Tx, value: str | bytes) -> LargeValue:

@@ -15,8 +15,8 @@ from meshnode.store.tables.whole_rows import needs_delete_first
 
 
 def insert_over(context: Context, table: ReplicatedTable, state: RowState, change: LocalChange) -> list[LocalChange]:
-    """Return the changes that replace a deleted or incomplete row. A write of every column needs no delete first."""
-    if table.columns.keys() <= (change.columns or {}).keys() or not needs_delete_first(state, context.site):
+    """Return the changes that replace a deleted or incomplete row."""
+    if _writes_every_column(table, change) or not needs_delete_first(state, context.site):
         return [change]
     return [LocalChange(change.schema, change.table, change.key, None, missing_ok=True), change]
 
@@ -24,6 +24,9 @@ def insert_over(context: Context, table: ReplicatedTable, state: RowState, chang
 def marking_inserts(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> Iterator[LocalChange]:
     """Yield changes to one table, applying `insert_over` to the first write to each deleted row."""
     _, table = require_table(context, tx, changes[0].schema, changes[0].table)
+    if all(_writes_every_column(table, each) for each in changes):
+        yield from changes
+        return
     keys = [cbor.encode(dict(each.key)) if table.resolves(each.key) else b"" for each in changes]
     states = row_states.load(tx, table.no, keys)
     for key, change in zip(keys, changes, strict=True):
@@ -32,3 +35,8 @@ def marking_inserts(context: Context, tx: Tx, changes: Sequence[LocalChange]) ->
             yield change
         else:
             yield from insert_over(context, table, state, change)
+
+
+def _writes_every_column(table: ReplicatedTable, change: LocalChange) -> bool:
+    """Return whether the change leaves nothing of the old row, and so needs no delete first."""
+    return table.columns.keys() <= (change.columns or {}).keys()
