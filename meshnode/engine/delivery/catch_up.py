@@ -7,7 +7,7 @@ order as usual, and only skips what went ahead on this connection, or history th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import islice
+from itertools import islice, takewhile, tee
 from typing import Final
 
 from msgspec.structs import replace
@@ -178,9 +178,9 @@ class CatchUp:
         plan = self._plan
         assert plan.scan is not None
         positions = plan.scan.positions
-        upcoming = list(islice(positions.after(plan.examined_to), offers.SKIP_ROWS))
-        offer, handled = offers.events_at(self._tx, filter(self._goes_ahead, upcoming), allowed, most)
-        examined = upcoming if offer.exhausted else [each for each in upcoming if each <= handled[-1]]
+        candidates, upcoming = tee(islice(positions.after(plan.examined_to), offers.SKIP_ROWS))
+        offer, handled = offers.events_at(self._tx, filter(self._goes_ahead, candidates), allowed, most)
+        examined = list(upcoming if offer.exhausted else takewhile(lambda each: each <= handled[-1], upcoming))
         for position in set(examined).difference(offer.positions):
             positions.discard(position)  # the stream must not skip it
         plan.left -= len(examined)

@@ -94,7 +94,7 @@ def _receive(
     claims: Sequence[WatermarkEntry],
 ) -> CommitResult | None:
     stream = stream_of(context, tx, peer, path)
-    held = inbound.read_inbound(tx, stream)
+    held = inbound.read_inbound(tx, stream, acks_from=min((frame.no for frame in frames), default=0))
     if adopt is None and (held is None or held.epoch != epoch):
         return None
     if adopt is not None and (held is None or held.epoch != adopt.epoch):

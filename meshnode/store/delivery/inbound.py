@@ -16,8 +16,8 @@ ACKS_KEPT = STORED_ACK_WINDOWS * WINDOW_FRAMES
 _STORED_FEATURES = frozenset({FEATURE_COVERING, FEATURE_OFFER})
 
 
-def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
-    """Return the stream's state with its replayable acks, or None if the peer never opened it."""
+def read_inbound(tx: Queryable, stream: Stream, *, acks_from: int = 0) -> InboundStream | None:
+    """Return the stream with its last ack and those from frame `acks_from` on, or None if it was never opened."""
     row = tx.execute(
         "SELECT epoch, next, link FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key
     ).fetchone()
@@ -27,7 +27,8 @@ def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES or type(next_no) is not int or next_no < 1:
         stream.unreadable("the inbound high-water mark")
     rows = tx.execute(
-        "SELECT no, digest, ack FROM meshnode_acks WHERE site_no = ? AND path = ? ORDER BY no", stream.key
+        "SELECT no, digest, ack FROM meshnode_acks WHERE site_no = ? AND path = ? AND no >= ? ORDER BY no",
+        (*stream.key, min(acks_from, next_no - 1)),
     ).fetchall()
     acks = tuple(StoredAck(*each) for each in rows if each[2])
     if any(type(ack.digest) is not bytes or len(ack.digest) != DIGEST_BYTES for ack in acks):
