@@ -24,6 +24,7 @@ from meshnode.limits import KIB
 from meshnode.runtime import row_queries
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.tables import queries
+from meshnode.util.tasks import shielded
 
 CHUNK_CHARACTERS: Final = 256 * KIB
 _ALL_ROWS: Final = 2**62
@@ -87,7 +88,7 @@ class ExportService:
         finally:
             closed = thread.submit(chunks.close)
             thread.shutdown(wait=False)
-            await asyncio.shield(asyncio.wrap_future(closed))
+            await shielded(asyncio.wrap_future(closed))
 
 
 def _read_chunks(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -19,6 +18,7 @@ from meshnode.features.table_files.records import BadRow, UnreadableError
 from meshnode.features.table_files.report import Report
 from meshnode.features.table_files.source import check_options
 from meshnode.model.formatting import pluralize
+from meshnode.util.tasks import run_in_thread_shielded
 
 T = TypeVar("T")
 
@@ -112,12 +112,5 @@ async def _create(node: Operations, table: TableView, report: Report, *, dry_run
 
 async def _on_thread(items: Iterator[T]) -> AsyncGenerator[T]:
     """Advance a blocking iterator off the event loop."""
-    while True:
-        step = asyncio.ensure_future(asyncio.to_thread(next, items, None))
-        try:
-            item = await asyncio.shield(step)
-        finally:
-            await asyncio.gather(step, return_exceptions=True)  # the caller closes the file next
-        if item is None:
-            return
+    while (item := await run_in_thread_shielded(partial(next, items, None))) is not None:
         yield item
