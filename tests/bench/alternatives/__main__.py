@@ -1,11 +1,14 @@
 """Compare meshnode with the alternatives in one run, and print install hints for those that are missing.
 
     python -m tests.bench.alternatives [--python PROGRAM] [--node PROGRAM] [--npm FOLDER] [--only NAME] [--json]
+                                       [--rounds 5] [--release CHECKOUT]
 
 The workload is 10,000 changes to rows with five columns (114 bytes of values), then 200 live writes. `--python` is an
 interpreter with meshnode and the Python peers installed, `--npm` the folder containing `node_modules`, and `--node`
 Node 22 or later. Read the figures with the last column, which states what each system signs and what it has persisted
 when it counts a change.
+
+The systems take turns, and each figure is the median of the rounds. `--release` adds the meshnode in another checkout.
 """
 
 from __future__ import annotations
@@ -18,12 +21,13 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
+from statistics import median
 
 from tests.bench.alternatives.driving import Result, run
 
-HERE, ROOT = Path(__file__).parent, Path(__file__).parents[3]
+ROOT = Path(__file__).parents[3]
 SCRIPTS = "meshnode-alternatives"  # next to `node_modules`, because Node resolves packages relative to the script
 
 
@@ -36,6 +40,18 @@ class Alternative:
     packages: tuple[str, ...]
     note: str
     settings: tuple[tuple[str, str], ...] = ()
+    checkout: Path = ROOT
+
+    @property
+    def scripts(self) -> Path:
+        """The folder that holds the script."""
+        return self.checkout / "tests" / "bench" / "alternatives"
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The environment in which the script finds its checkout's modules."""
+        path = os.pathsep.join((str(self.scripts), str(self.checkout)))
+        return {**os.environ, "PYTHONPATH": path, **dict(self.settings)}
 
     @property
     def in_node(self) -> bool:
@@ -92,26 +108,22 @@ def missing(each: Alternative, python: str, node: str | None, npm: Path | None) 
             f"npm install --prefix {folder} {' '.join(each.packages)}, and --npm {folder}, --node PROGRAM (22 or later)"
         )
     imports = f"import {', '.join(each.modules)}"
-    found = subprocess.run([python, "-c", imports], capture_output=True, env=_environment(), check=False)
+    found = subprocess.run([python, "-c", imports], capture_output=True, env=each.environment, check=False)
     # Install separately: libp2p requires an older zeroconf than meshnode, but does not use it here.
     return None if found.returncode == 0 else "; ".join(f"{python} -m pip install {name}" for name in each.packages)
 
 
 def measured(each: Alternative, options: argparse.Namespace, folder: Path) -> Result:
     """Run one system in its own folder."""
-    command = [options.python, str(HERE / each.script)]
+    command = [options.python, str(each.scripts / each.script)]
     if each.in_node:
         scripts = options.npm / SCRIPTS
         scripts.mkdir(exist_ok=True)
-        for script in HERE.glob("*.mjs"):
+        for script in each.scripts.glob("*.mjs"):
             shutil.copy(script, scripts)
         command = [options.node, str(scripts / each.script)]
     numbers = {"N": str(options.changes), "LIVE": str(options.live)}
-    return run(command, folder, {**_environment(), **numbers, **dict(each.settings)}, options.changes)
-
-
-def _environment() -> dict[str, str]:
-    return {**os.environ, "PYTHONPATH": os.pathsep.join((str(HERE), str(ROOT)))}
+    return run(command, folder, {**each.environment, **numbers}, options.changes)
 
 
 def _row(name: str, each: Alternative, options: argparse.Namespace) -> dict[str, object]:
@@ -125,6 +137,15 @@ def _row(name: str, each: Alternative, options: argparse.Namespace) -> dict[str,
         except (TimeoutError, EOFError) as error:
             said = (Path(folder) / "stderr.txt").read_text(errors="replace").strip().splitlines()
             return {"peer": name, "note": f"failed: {error}: {said[-1] if said else 'it said nothing'}"}
+
+
+def _summary(rounds: Sequence[dict[str, object]]) -> dict[str, object]:
+    """Return the median of each figure, or the first round that has none."""
+    failed = next((row for row in rounds if "author_per_s" not in row), None)
+    return failed or {
+        name: median(row[name] for row in rounds) if isinstance(value, float) else value
+        for name, value in rounds[0].items()
+    }
 
 
 def _print(rows: Sequence[dict[str, object]]) -> None:
@@ -153,11 +174,17 @@ def main() -> None:
     parser.add_argument("--only", action="append", choices=list(ALTERNATIVES))
     parser.add_argument("--changes", type=int, default=10_000)
     parser.add_argument("--live", type=int, default=200)
+    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--release", type=Path)
     parser.add_argument("--dir", type=Path)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     options.npm = None if options.npm is None else options.npm.absolute()
-    rows = [_row(name, each, options) for name, each in ALTERNATIVES.items() if name in (options.only or ALTERNATIVES)]
+    systems = {name: each for name, each in ALTERNATIVES.items() if name in (options.only or ALTERNATIVES)}
+    if options.release is not None:
+        systems["release"] = replace(ALTERNATIVES["meshnode"], checkout=options.release.absolute())
+    rounds = [[_row(name, each, options) for name, each in systems.items()] for _ in range(options.rounds)]
+    rows = [_summary(each) for each in zip(*rounds, strict=True)]
     print(json.dumps(rows)) if options.json else _print(rows)
 
 

@@ -13,12 +13,13 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from meshnode.bench.nodes import free_port
+from meshnode.bench.process import family, memory_mb
 from meshnode.bench.results import percentile
 
 LIMIT_S = 300.0  # timeout per step
@@ -33,7 +34,7 @@ class Result:
     catch_up_per_s: float
     live_median_ms: float
     live_p99_ms: float
-    peak_mb: float  # peak memory of B
+    peak_mb: float  # of B and its children, during the catch-up
     bytes_per_change: float  # in B's folder after the catch-up
 
 
@@ -44,7 +45,6 @@ class Peer:
     role: str
     process: subprocess.Popen[bytes]
     _rest: bytes = b""
-    _held: list[dict[str, Any]] = field(default_factory=list)
 
     def say(self, word: str) -> None:
         """Send a one-word command."""
@@ -67,20 +67,19 @@ class Peer:
                 raise EOFError(f"{self.role} ended before it told {name}")
             self._rest += chunk
 
-    def end(self) -> float:
-        """Stop the process and return its peak memory in megabytes."""
+    def peak_mb(self) -> float:
+        """Return the peak memory of the process and its children."""
+        return sum(memory_mb(pid, peak=True) for pid in family(self.process.pid))
+
+    def end(self) -> None:
+        """Stop the process."""
         with suppress(OSError):
             self.say("quit")
-        end = time.monotonic() + 20.0
-        while time.monotonic() < end:
-            pid, status, used = os.wait4(self.process.pid, os.WNOHANG)
-            if pid:
-                self.process.returncode = status
-                return used.ru_maxrss * 1024 / 1e6
-            time.sleep(0.02)
-        self.process.kill()
-        _, self.process.returncode, used = os.wait4(self.process.pid, 0)
-        return used.ru_maxrss * 1024 / 1e6
+        try:
+            self.process.wait(20.0)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            self.process.wait()
 
 
 def run(command: Sequence[str], folder: Path, environment: dict[str, str], changes: int) -> Result:
@@ -105,15 +104,14 @@ def run(command: Sequence[str], folder: Path, environment: dict[str, str], chang
             b.say("go")
             caught_up = b.get("catchup_s")
             size = sum(each.stat().st_size for each in (folder / "b").rglob("*") if each.is_file())
+            peak_mb = b.peak_mb()
             time.sleep(0.3)
             a.say("live")
             a.get("live_done")
             late = b.get("lat_ms")["lat_ms"]
-            peak_mb = b.end()
         finally:
-            for peer in started:
-                if peer.process.returncode is None:
-                    peer.end()
+            for peer in reversed(started):
+                peer.end()
     return Result(
         author_per_s=changes / author_s,
         current_per_s=changes / caught_up.get("current_s", caught_up["catchup_s"]),
