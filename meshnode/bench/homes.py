@@ -17,6 +17,7 @@ from meshnode.model.iroh_address import IrohAddress, iroh_id
 from meshnode.model.site import SiteKey
 from meshnode.node.local import LocalNode, open_local
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, initialize_joined_home
+from meshnode.store.sqlite import stored_events
 from meshnode.util.sqlite_uri import sqlite_uri
 
 
@@ -80,9 +81,8 @@ def number(connection: sqlite3.Connection, sql: str, *values: object) -> float:
 
 def event_bytes(connection: sqlite3.Connection) -> float:
     """Return the average size of the latest events."""
-    return number(
-        connection, "SELECT avg(length(event)) FROM (SELECT event FROM meshnode_log ORDER BY position DESC LIMIT 1000)"
-    )
+    latest = "SELECT event FROM meshnode_log ORDER BY position DESC LIMIT 1000"
+    return number(connection, f"SELECT avg({stored_events.SIZE_SQL}) FROM ({latest})")  # noqa: S608  # constant SQL
 
 
 def log_end(connection: sqlite3.Connection) -> int:

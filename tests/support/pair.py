@@ -30,6 +30,7 @@ from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.migrations import migrate
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import (
     Close,
     Effect,
@@ -233,7 +234,7 @@ class Node:
 
     def events(self) -> set[bytes]:
         """Return every event in the log."""
-        return {row[0] for row in self.query("SELECT event FROM meshnode_log")}
+        return {unpack(row[0]) for row in self.query("SELECT event FROM meshnode_log")}
 
     def query(self, sql: str, *values: object) -> list[tuple[object, ...]]:
         """Run a query on this node's database."""

@@ -10,6 +10,7 @@ from pathlib import Path
 from meshnode import Node, RowChange, join
 from meshnode.codec.framing import FrameReader
 from meshnode.net.transport.link import Link
+from meshnode.store.sqlite.stored_events import unpack
 from support.mesh_bytes import BATCH_EVENTS, Measured, title
 from support.nodes import KEY, PATIENCE_S, TABLE, free_port, linked, loopback, until
 from support.timed_mesh import Traffic
@@ -109,5 +110,5 @@ async def _last_position(node: Node) -> int:
 async def _events(node: Node, after: int, size: int) -> list[list[bytes]]:
     """Return the events after a log position in write order, in groups of `size`."""
     sql = "SELECT event FROM meshnode_log WHERE position > ? ORDER BY physical, logical"
-    log = await node.storage.read(lambda tx: [bytes(row[0]) for row in tx.execute(sql, (after,)).fetchall()])
+    log = await node.storage.read(lambda tx: [unpack(row[0]) for row in tx.execute(sql, (after,)).fetchall()])
     return [log[start : start + size] for start in range(0, len(log), size)]

@@ -13,6 +13,7 @@ from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.model.tokens import plain_name, without_internal
 from meshnode.store.log import event_log, schema_records
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.store.tables import adopted_files
 from support.engines import Bench
 from support.mesh_context import TestTime
@@ -123,7 +124,7 @@ class Device:
     def own_log(self, after=0):
         """Return the positions and events that this device has signed."""
         found = self.bench.sql("SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY 1", after)
-        events = ((position, event_log.parse(data)) for position, data in found)
+        events = ((position, event_log.parse(unpack(data))) for position, data in found)
         return [(position, event) for position, event in events if event.site == self.bench.key.site]
 
     def signed(self, skip=0):

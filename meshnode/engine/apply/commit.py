@@ -238,7 +238,7 @@ class Batch:
             held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
             self._validator.record_own_returned()
-        self.rows.write(self._validator.now_ms)
+        self.rows.write(self._validator.now_ms, self._log)
         self._watermarks.write()
         self._validator.finish()
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
@@ -24,6 +25,7 @@ from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, notices
 from meshnode.store.log import held as waiting
 from meshnode.store.log.changes import RowChange
+from meshnode.store.log.event_log import NewEvent
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
@@ -60,6 +62,7 @@ class Materializer:
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str, bytes]] = Counter()  # by table, column and author
         self._changes: list[changes.ChangeRow] = []
+        self._positions: dict[bytes, int] = {}  # log positions by event id
         self.withheld: list[tuple[TableEntry, RowWrite]] = []
 
     def add(self, entry: TableEntry, destination: ReplicatedTable, *events: Event) -> None:
@@ -74,8 +77,12 @@ class Materializer:
         """Queue the events with which these rows have been waiting for large values."""
         self._tables[destination.no] = (entry, destination, {key: [] for key in keys})
 
-    def write(self, now_ms: int) -> None:
-        """Write the queued events' rows, row states, changes, conflicts and ignored-column counts."""
+    def write(self, now_ms: int, logged: Iterable[NewEvent] = ()) -> None:
+        """Write the queued events' rows, row states, changes, conflicts and ignored-column counts.
+
+        Change feed entries may refer to the `logged` events instead of repeating their values.
+        """
+        self._positions = {each[4].event_id: each[0] for each in logged}
         for entry, destination, events in self._tables.values():
             if self._has_references or waiting_rows.exist(self._tx, destination.no):
                 events = admit(self._context, self._tx, destination, events, local=self._local)
@@ -199,8 +206,8 @@ class Materializer:
             op = _operation(write)
             if op is not None:
                 ranked = events[write.key_bytes]
-                newest = ranked[0][0] if len(ranked) == 1 else max(rank for rank, _ in ranked)
-                self._note_change(op, entry, destination, write, newest, old.get(write.key_bytes, {}))
+                newest, event = ranked[0] if len(ranked) == 1 else max(ranked, key=itemgetter(0))
+                self._note_change(op, entry, destination, write, newest, old.get(write.key_bytes, {}), event)
 
     def _note_change(
         self,
@@ -210,6 +217,7 @@ class Materializer:
         write: RowWrite,
         newest: Rank,
         old: dict[str, Any],
+        event: Event | None = None,  # the event whose rank is `newest`
     ) -> None:
         """Queue a change feed entry. It carries no new values if the row is no longer visible."""
         values: dict[str, Cell] = {}
@@ -221,9 +229,13 @@ class Materializer:
             partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.fold.state))
             if not old.keys() <= values.keys():
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
-        physical, logical, site = split_clock(newest)
+        position = self._positions.get(event.event_id) if event and changes.is_effect_of(values, event) else None
+        if position is None:
+            physical, logical, site = split_clock(newest)
+        else:
+            values, physical, logical, site = {}, 0, 0, b""
         change = RowChange(op, write.key_bytes, values, cleared, site, physical, logical, partial, old=old)
-        self._changes.append(changes.row(self._context.counters.allocate_change(), destination.no, change))
+        self._changes.append(changes.row(self._context.counters.allocate_change(), destination.no, change, position))
 
     def _note_withheld(self, entry: TableEntry, write: RowWrite) -> None:
         self.withheld.append((entry, write))

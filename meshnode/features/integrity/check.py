@@ -30,6 +30,7 @@ from meshnode.model.formatting import key_text, pluralize
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, pending_purges, removed_ranges
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files, queries, shapes
@@ -155,7 +156,7 @@ class _Table:
         )
         for (data,) in found:
             try:
-                event = event_log.parse(bytes(data))
+                event = event_log.parse(stored_events.unpack(bytes(data)))
             except EnvelopeError:
                 continue  # reported by `check_log`
             if event.hlc >= self._entry.horizon and self._destination.takes(event):

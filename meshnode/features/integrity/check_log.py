@@ -11,8 +11,8 @@ from meshnode.features.integrity.findings import Findings, note
 from meshnode.model.event import Event, open_event_untrusted
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
-from meshnode.store.log import event_counts, event_log, removed_ranges
-from meshnode.store.sqlite import meta, row_hashes
+from meshnode.store.log import event_counts, event_log, held, removed_ranges
+from meshnode.store.sqlite import meta, row_hashes, stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.sqlite.u64 import from_sql
@@ -24,7 +24,7 @@ _MISLABELLED: Final = "its columns do not match the event"
 
 
 class StoredRow(NamedTuple):
-    """One row of the log as it is on disk."""
+    """One row of the log, with its event unpacked but not validated."""
 
     site: bytes | None
     hlc: Hlc
@@ -49,7 +49,8 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
         _check_gap(tx, findings, last, position)
         last = position
         site, hlc = sites.site_of(tx, site_no), Hlc(from_sql(physical), from_sql(logical))
-        event, fault = check_log_row(StoredRow(site, hlc, prefix, names.get(table_no), bytes(data)), mesh_id, key_of)
+        row = StoredRow(site, hlc, prefix, names.get(table_no), stored_events.unpack(bytes(data)))
+        event, fault = check_log_row(row, mesh_id, key_of)
         if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes)):
             fault = _UNINDEXED
         newest = newest if event is None or position < rewound_at else max(newest, hlc)
@@ -77,7 +78,7 @@ def check_log_row(row: StoredRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Ev
     except EnvelopeError as error:
         return None, f"{error.reason}: {error}"
     stored = (row.site, row.hlc, row.prefix, row.table)
-    if stored != (event.site, event.hlc, event_log.id_prefix(event.event_id), (event.schema, event.table)):
+    if stored != (event.site, event.hlc, stored_events.id_prefix(event.event_id), (event.schema, event.table)):
         return event, _MISLABELLED
     return event, ""
 
@@ -124,9 +125,8 @@ def _opened(data: bytes, mesh_id: bytes, key_of: KeyLookup) -> Event:
 
 def check_held(tx: Tx, findings: Findings) -> None:
     """Recount the held events, whose counters limit each site's disk usage (profile §6)."""
-    counted = "SELECT site_no, table_no, count(*), sum(length(event)) FROM meshnode_log WHERE state = 1 GROUP BY 1, 2"
     metered = "SELECT site_no, table_no, events, bytes FROM meshnode_held WHERE events > 0"
-    found = {(row[0], row[1]): (row[2], row[3]) for row in tx.execute(counted)}
+    found = {(row[0], row[1]): (row[2], row[3]) for row in tx.execute(held.COUNT_SQL)}
     noted = {(row[0], row[1]): (row[2], row[3]) for row in tx.execute(metered)}
     for group in sorted(found.keys() | noted.keys()):
         if found.get(group) != noted.get(group):

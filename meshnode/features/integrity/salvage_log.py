@@ -15,6 +15,7 @@ from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.model.event import Event, open_event_untrusted
 from meshnode.model.hlc import Rank, split_clock
 from meshnode.store.log import event_log, held
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 
@@ -54,9 +55,9 @@ class LogSalvage:
     def _read_events(self) -> None:
         context = self._context
         for row in self._source.rows(self._tx, "meshnode_log", verified=True):
-            data = row["event"] if isinstance(row.get("event"), bytes) else b""
+            data = stored_events.unpack(bytes(row["event"])) if isinstance(row.get("event"), bytes) else b""
             try:
-                event = open_event_untrusted(bytes(data), mesh_id=context.mesh_id, key_of=context.membership.key_of)
+                event = open_event_untrusted(data, mesh_id=context.mesh_id, key_of=context.membership.key_of)
             except EnvelopeError:
                 self._source.damaged.add("meshnode_log")
                 continue

@@ -17,7 +17,7 @@ from meshnode.model.record import READER
 from meshnode.runtime.bootstrap import JoinedMesh, store_admission
 from meshnode.store.blobs import large_values
 from meshnode.store.delivery import outbound_stream
-from meshnode.store.log import removed_ranges
+from meshnode.store.log import changes, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
@@ -98,6 +98,7 @@ def _keep_conflict_values(context: Context, tx: Tx) -> None:
 
 def _forget_mesh(context: Context, tx: Tx) -> None:
     outbound_stream.forget_all(tx)
+    changes.inline_all(tx)
     for name in _MESH_TABLES:
         tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL
     tx.executemany("DELETE FROM meshnode_meta WHERE name GLOB ?", [(each,) for each in _MESH_KEYS])

@@ -20,6 +20,7 @@ from meshnode.store.delivery.backlog import own_number
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, held, history_requests, watermarks
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.sqlite.u64 import from_sql
@@ -60,11 +61,12 @@ class ItemLookup:
         ).fetchone()
         if found is None:
             return None
-        site_no, physical, logical, data = found
+        site_no, physical, logical, stored = found
+        data = stored_events.unpack(stored) if type(stored) is bytes else b""
         try:
-            event = event_log.parse(data if type(data) is bytes else b"")
+            event = event_log.parse(data)
         except EnvelopeError:
-            site, event_id = self._sites.site_of(self._tx, site_no), blake3_256(data if type(data) is bytes else b"")
+            site, event_id = self._sites.site_of(self._tx, site_no), blake3_256(data)
             clock = (from_sql(physical), from_sql(logical))
             return EventName(comparison.EVENTS, place.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
         state = comparison.PENDING if self._delivery.owes(place.position, site_no, self._entries[place.table]) else 0

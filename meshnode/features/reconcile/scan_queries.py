@@ -27,7 +27,7 @@ _SHORT_TEXT: Final = 0x60  # plus the length, this is the CBOR header of text un
 _SHORT_TEXT_BYTES: Final = 24
 
 LoggedRow: TypeAlias = tuple[int, int, "int | bytes", "int | bytes", bytes]
-"""Position, table number, the HLC as stored in SQLite, and the event's bytes."""
+"""Position, table number, the HLC as stored in SQLite, and the event in its stored form."""
 
 _Groups: TypeAlias = list[tuple[Rank, list[str]]]
 

@@ -16,7 +16,7 @@ from meshnode.features.reconcile import scan_queries
 from meshnode.features.reconcile.scan_queries import ComparedRow, ComparedTable, LoggedRow
 from meshnode.limits import COMPARED_ITEMS
 from meshnode.model.hlc import RANK_BYTES
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import meta, stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.sqlite.u64 import from_sql
@@ -279,7 +279,7 @@ class EventFilter:
 
 def bytes_of(row: LoggedRow) -> bytes:
     """Return an event's bytes, or empty bytes if the column was overwritten with another type."""
-    return row[4] if type(row[4]) is bytes else b""
+    return stored_events.unpack(row[4]) if type(row[4]) is bytes else b""
 
 
 class RowClassifier:

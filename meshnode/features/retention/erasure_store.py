@@ -11,7 +11,7 @@ from meshnode.store.delivery.outbound_stream import Stream, unpack_items
 from meshnode.store.delivery.resend_queue import EVENT, kind_of
 from meshnode.store.log import changes
 from meshnode.store.log.notices import OTHER_TABLES
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import meta, stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURE_DEFLATE, Batch
@@ -47,7 +47,8 @@ def events_about(tx: Tx, table_no: int, key_bytes: bytes) -> Iterator[tuple[int,
         "SELECT position, site_no, state, event FROM meshnode_log WHERE table_no = ? AND instr(event, ?) > 0",
         (table_no, key_bytes),
     )
-    yield from found
+    for position, site_no, state, stored in found:
+        yield position, site_no, state, stored_events.unpack(stored)
 
 
 def remove_file_conflicts(tx: Tx, table_no: int, key_bytes: bytes) -> None:

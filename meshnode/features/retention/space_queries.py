@@ -34,7 +34,7 @@ def usage(tx: Tx) -> Usage:
 def trim_changes(tx: Tx, table_numbers: Iterable[int]) -> None:
     """Drop the oldest changes until these tables have no more changes than logged events.
 
-    The change feed holds a second copy of every value. Subscribers rely on it having no gaps, so only a prefix can go.
+    The feed keeps the values of removed events. Subscribers rely on it having no gaps, so only a prefix can go.
     """
     last = min(max((_last_surplus(tx, number) for number in table_numbers), default=0), _last_before_recent(tx))
     for seq, data in tx.execute("SELECT seq, change FROM meshnode_changes WHERE seq <= ? ORDER BY seq", (last,)):

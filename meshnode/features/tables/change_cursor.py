@@ -1,8 +1,8 @@
 """Paging through the durable change feed, one read transaction per page.
 
-A subscriber whose position is no longer retained gets a snapshot of all rows instead, then resumes the feed from where
-the snapshot began. Rows changed during the snapshot are reported twice, which is harmless because each change is
-self-contained. Only one page is in memory at a time.
+A subscriber whose position is no longer retained, or whose next change refers to a damaged event, gets a snapshot of
+all rows instead, then resumes the feed from where the snapshot began. Rows changed during the snapshot are reported
+twice, which is harmless because each change is self-contained. Only one page is in memory at a time.
 """
 
 from __future__ import annotations
@@ -60,17 +60,19 @@ def snapshot_cursor() -> ChangeCursor:
 
 def read_next_page(tx: Tx, place: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
     """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed."""
-    if place.rows is None and is_retained(tx, place.seq):
-        page = queries.changes_since(tx, place.seq, limit, PAGE_BYTES)
-        own = meta.read_bytes(tx, meta.SITE)
-        page_views = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
-        return page_views, ChangeCursor(page[-1].seq) if page else place
+    if place.rows is None and queries.oldest_change(tx) <= place.seq + 1:
+        if page := queries.changes_since(tx, place.seq, limit, PAGE_BYTES):
+            own = meta.read_bytes(tx, meta.SITE)
+            page_views = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
+            return page_views, ChangeCursor(page[-1].seq)
+        if is_retained(tx, place.seq):
+            return [], place
     return _next_snapshot_page(tx, place.seq, place.rows or RowPlace(queries.last_change(tx), 0, b""), wanted, limit)
 
 
 def is_retained(tx: Tx, seq: int) -> bool:
-    """Return whether the feed still has every change after `seq`."""
-    return queries.oldest_change(tx) <= seq + 1
+    """Return whether the feed can continue after `seq`: it has not been trimmed, and its next change is readable."""
+    return queries.oldest_change(tx) <= seq + 1 and all(each[3] for each in changes.read_after(tx, seq, 1))
 
 
 def _next_snapshot_page(
@@ -126,16 +128,17 @@ def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeVie
 
 def _change_view(change: queries.Change, own_site: bytes) -> ChangeView:
     row = change.change
-    cleared = [name for name in row.cleared if not is_internal(name)] if row.exists else []
-    values = {**dict.fromkeys(cleared), **without_internal(row.values)} if row.exists else {}
+    exists = row.exists
+    cleared = [name for name in row.cleared if not is_internal(name)] if exists and row.cleared else []
+    values = (dict.fromkeys(cleared) | row.values) if exists else {}
     return ChangeView(
         seq=change.seq,
         table=table_text(change.schema, change.table),
         key=without_internal(change.key),
         op=row.op,
-        exists=row.exists,
-        columns={name: queries.presentable(value) for name, value in values.items()},
-        old=without_internal(row.old),
+        exists=exists,
+        columns={name: queries.presentable(value) for name, value in values.items() if not is_internal(name)},
+        old=row.old and without_internal(row.old),
         cleared=cleared,
         unmaterialized=list(row.unmaterialized),
         partial=row.partial,

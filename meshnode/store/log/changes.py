@@ -1,17 +1,25 @@
 """The durable change feed: one entry per changed row, written in the transaction that changed it.
 
 Entries are numbered without gaps, so subscribers can resume from a number. Old entries are trimmed.
+
+Most changes consist of exactly the values of one event. Such an entry holds that event's log position instead of its
+values, site and clock. They are copied into the entry before the event leaves the log.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from operator import is_
 from typing import Any, Final, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
+from meshnode.codec import cbor
 from meshnode.limits import CHANGES_KEPT
 from meshnode.model.blobs import from_extension, to_extension
-from meshnode.store.sqlite import bulk
+from meshnode.model.event import Event, split_event_untrusted
+from meshnode.store.sqlite import bulk, stored_events
 from meshnode.store.sqlite.database import Tx
 
 UPSERT: Final = "upsert"
@@ -28,7 +36,9 @@ HIDES: Final = frozenset((DELETE, WITHHOLD, FORGET))
 OLD_BYTES: Final = 4096  # larger previous values are omitted, to bound disk use
 _TRIM_EVERY: Final = 1024  # changes between two trims
 
-ChangeRow: TypeAlias = tuple[int, int, bytes]
+_WITH_SOURCE: Final = "meshnode_changes AS c LEFT JOIN meshnode_log AS log ON log.position = c.position"
+
+ChangeRow: TypeAlias = tuple[int, int, int | None, bytes]
 
 
 class RowChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -60,21 +70,74 @@ _encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
 _decode = msgspec.msgpack.Decoder(RowChange, ext_hook=from_extension).decode
 
 
-def row(seq: int, table_no: int, change: RowChange) -> ChangeRow:
-    """Build the `meshnode_changes` row for a change."""
-    return seq, table_no, _encode(change)
+def row(seq: int, table_no: int, change: RowChange, position: int | None = None) -> ChangeRow:
+    """Build a `meshnode_changes` row. The event at a log `position` supplies the change's values, site and clock."""
+    return seq, table_no, position, _encode(change)
+
+
+def is_effect_of(values: dict[str, Any], event: Event) -> bool:
+    """Return whether `values` are exactly the columns that the event's bytes hold, in the same order."""
+    columns = event.columns or {}
+    # Compared by identity, because 1, 1.0 and True are equal.
+    return not event.referring and list(values) == list(columns) and all(map(is_, values.values(), columns.values()))
 
 
 def append(tx: Tx, rows: list[ChangeRow]) -> None:
     """Append the changes of one batch, periodically trimming old entries."""
     if not rows:
         return
-    bulk.insert(tx, "INSERT INTO meshnode_changes", rows)
+    bulk.insert(tx, "INSERT INTO meshnode_changes (seq, table_no, position, change)", rows)
     first, last = rows[0][0], rows[-1][0]
     if first // _TRIM_EVERY != (last + 1) // _TRIM_EVERY:
         tx.execute("DELETE FROM meshnode_changes WHERE seq <= ?", (last - CHANGES_KEPT,))
 
 
 def unpack(data: bytes) -> RowChange:
-    """Deserialize a stored change."""
+    """Deserialize an entry by itself. If it refers to an event, it lacks the values, site and clock."""
     return _decode(data)
+
+
+def read_after(tx: Tx, seq: int, limit: int) -> Iterator[tuple[int, str, str, RowChange | None, int]]:
+    """Yield the number, schema, table, change and stored size of the entries after `seq`.
+
+    The change is None if the event that it refers to is damaged or lost.
+    """
+    found = tx.execute(
+        f"SELECT c.seq, t.schema, t.name, c.change, c.position, log.event, log.id_prefix"  # noqa: S608  # constant SQL
+        f" FROM {_WITH_SOURCE} JOIN meshnode_tables AS t ON t.no = c.table_no"
+        " WHERE c.seq > ? ORDER BY c.seq LIMIT ?",
+        (seq, limit),
+    )
+    for number, schema, name, data, position, stored, prefix in found:
+        if position is None:
+            yield number, schema, name, _decode(data), len(data)
+        else:
+            change = _completed(data, stored, prefix)
+            yield number, schema, name, change, len(data) + (len(stored) if change else 0)
+
+
+def inline(tx: Tx, positions: Iterable[int]) -> None:
+    """Copy the values of the events at these positions into the entries that refer to them, before they are removed."""
+    update = "UPDATE meshnode_changes SET change = ?, position = NULL WHERE seq = ?"
+    sql = f"SELECT c.seq, c.change, log.event, log.id_prefix FROM {_WITH_SOURCE} WHERE c.position = ?"  # noqa: S608
+    for position in positions:
+        for seq, data, stored, prefix in tx.execute(sql, (position,)).fetchall():
+            if change := _completed(data, stored, prefix):
+                tx.execute(update, (_encode(change), seq))
+
+
+def inline_all(tx: Tx) -> None:
+    """Make every entry independent of the log."""
+    rows = tx.execute("SELECT position FROM meshnode_changes WHERE position NOT NULL").fetchall()
+    inline(tx, [position for (position,) in rows])
+
+
+def _completed(data: bytes, stored: object, prefix: object) -> RowChange | None:
+    """Return an entry with the values, site and clock of its event, or None if that is unreadable."""
+    event = stored_events.verified(stored, prefix)
+    if event is None:
+        return None
+    envelope = split_event_untrusted(event)
+    fields = cbor.load_untrusted(envelope.payload)  # validated before it was logged, and unchanged since
+    values, physical, logical = fields["payload"] or {}, fields["hlc_physical_ms"], fields["hlc_logical"]
+    return replace(_decode(data), values=values, site=envelope.kid, physical=physical, logical=logical)

@@ -11,9 +11,10 @@ from meshnode.model.blobs import REFERENCE_SUFFIX
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import LAST, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import references
-from meshnode.store.log import event_counts
+from meshnode.store.log import changes, event_counts
 from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.stored_events import id_prefix, pack, unpack, verified
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
 APPLIED: Final = 0
@@ -41,6 +42,10 @@ class Logged(NamedTuple):
     event: bytes
 
 
+def _logged(position: int, site_no: int, table_no: int, stored: bytes) -> Logged:
+    return Logged(position, site_no, table_no, unpack(stored))
+
+
 def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -> tuple[int | bytes, ...]:
     """Build the `meshnode_log` row for an event."""
     physical, logical = event.hlc
@@ -52,13 +57,8 @@ def _row(position: int, site_no: int, table_no: int, state: int, event: Event) -
         id_prefix(event.event_id),
         table_no,
         state,
-        event.data,
+        pack(event.data),
     )
-
-
-def id_prefix(event_id: bytes) -> int:
-    """Return the first 8 bytes of an event id as a signed integer."""
-    return int.from_bytes(event_id[:8], signed=True)
 
 
 def append(tx: Tx, events: Sequence[NewEvent]) -> None:
@@ -76,7 +76,7 @@ def with_references(tx: Tx) -> Iterator[NewEvent]:
     sql = "SELECT position, site_no, table_no, state, CAST(event AS BLOB) FROM meshnode_log WHERE instr(event, ?)"
     for position, site_no, table_no, state, data in tx.execute(sql, (REFERENCE_SUFFIX.encode(),)):
         try:
-            event = parse(data)
+            event = parse(unpack(data))
         except EnvelopeError:
             continue  # `check` reports damaged events
         if event.referring:
@@ -107,7 +107,7 @@ def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, byt
         "SELECT position, event FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ?",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical), id_prefix(event_id)),
     )
-    return [(position, event) for position, event in found if type(event) is bytes]
+    return [(position, unpack(event)) for position, event in found if type(event) is bytes]
 
 
 def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
@@ -206,7 +206,7 @@ def read_table_after(tx: Tx, table_no: int, state: int, position: int, limit: in
         f"WHERE table_no = ? AND state = {int(state)} AND position > ? ORDER BY position LIMIT ?",
         (table_no, position, limit),
     )
-    return [Logged(*each) for each in found]
+    return [_logged(*each) for each in found]
 
 
 def read_table_down(tx: Tx, table_no: int, above: int, from_: int, size: int) -> tuple[list[Logged], int]:
@@ -232,7 +232,7 @@ def _fill(tx: Tx, order: str, table_no: int, above: int, up_to: int, size: int) 
     )
     events: list[Logged] = []
     for row in found:
-        events.append(Logged(*row))
+        events.append(_logged(*row))
         size -= len(events[-1].event)
         if size <= 0:
             found.close()
@@ -243,7 +243,7 @@ def _fill(tx: Tx, order: str, table_no: int, above: int, up_to: int, size: int) 
 def read_at(tx: Tx, position: int) -> bytes | None:
     """Return the bytes of the event at `position`, or None if it is no longer in the log."""
     row = tx.execute("SELECT event FROM meshnode_log WHERE position = ?", (position,)).fetchone()
-    return None if row is None else bytes(row[0])
+    return None if row is None else unpack(bytes(row[0]))
 
 
 def outline_after(tx: Tx, after: int, up_to: int, limit: int) -> list[tuple[int, int, int, int]]:
@@ -266,9 +266,10 @@ def read_row(tx: Tx, position: int) -> Event | None:
         unreadable(position)
 
 
-def checked_bytes(position: int, data: object, prefix: object) -> bytes:
-    """Return an event's stored bytes after checking them against its id prefix (SSP/1 §3)."""
-    if type(data) is not bytes or id_prefix(blake3_256(data)) != prefix:
+def checked_bytes(position: int, stored: object, prefix: object) -> bytes:
+    """Return an event's bytes from their stored form. Raises CorruptStateError if they do not match its id prefix."""
+    data = verified(stored, prefix)
+    if data is None:
         unreadable(position)
     return data
 
@@ -283,6 +284,7 @@ def unreadable(position: int) -> NoReturn:
 def remove(tx: Tx, positions: Collection[int]) -> None:
     """Delete events. The caller must record their positions in `removed_ranges`."""
     tx.log_touched = True
+    changes.inline(tx, positions)
     row_hashes.remove(tx, positions)
     tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
 
@@ -306,7 +308,8 @@ def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[
         "WHERE position > ? ORDER BY position LIMIT ?",
         (table_no, state, after, limit),
     )
-    yield from found
+    for position, stored in found:
+        yield position, unpack(stored)
 
 
 def set_states(tx: Tx, state: int, positions: Iterable[int]) -> int:
@@ -317,5 +320,5 @@ def set_states(tx: Tx, state: int, positions: Iterable[int]) -> int:
 
 
 def parse(data: bytes) -> Event:
-    """Parse a stored event. Its signature was verified before it was stored."""
+    """Parse a logged event. Its signature was verified before it was stored."""
     return parse_event_untrusted(split_event_untrusted(data), data)

@@ -7,7 +7,14 @@ from typing import Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import IGNORED_COLUMNS_PER_TABLE
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
+
+COUNT_SQL: Final = (
+    f"SELECT site_no, table_no, count(*), sum({stored_events.SIZE_SQL})"  # noqa: S608  # constant SQL
+    " FROM meshnode_log WHERE state = 1 GROUP BY 1, 2"
+)
+"""Computes the rows of `meshnode_held` from the log."""
 
 OTHER_COLUMNS: Final = ""
 """The name under which ignored columns past the limit are counted. It is not a valid column name."""
@@ -65,10 +72,7 @@ def remove_held(tx: Tx, site_no: int, table_no: int, events: int, size: int) -> 
 def recount(tx: Tx) -> None:
     """Rebuild the held totals from the log."""
     tx.execute("DELETE FROM meshnode_held")
-    tx.execute(
-        "INSERT INTO meshnode_held (site_no, table_no, events, bytes)"
-        " SELECT site_no, table_no, count(*), sum(length(event)) FROM meshnode_log WHERE state = 1 GROUP BY 1, 2"
-    )
+    tx.execute(f"INSERT INTO meshnode_held (site_no, table_no, events, bytes) {COUNT_SQL}")
 
 
 def release_table(tx: Tx, table_no: int) -> None:

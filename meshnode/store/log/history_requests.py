@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TypeAlias
 
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import to_sql
 
@@ -64,7 +65,7 @@ def events_within(
     """Return the site's first events with an HLC in the span `(lower, upper]`, in clock order."""
     lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)
     return tx.execute(  # type: ignore[no-any-return]
-        "SELECT position, table_no, state, length(event) FROM meshnode_log WHERE site_no = ?"
+        f"SELECT position, table_no, state, {stored_events.SIZE_SQL} FROM meshnode_log WHERE site_no = ?"  # noqa: S608
         " AND (physical, logical) > (?, ?) AND (physical, logical) <= (?, ?) AND +logical <= ?"
         " ORDER BY physical, logical LIMIT ?",
         (site_no, *map(to_sql, (*lower, *upper, max_logical)), limit),

@@ -6,10 +6,15 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from meshnode.model.hlc import Hlc
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 
 SCAN_ROWS: Final = 16_384  # rows scanned per snapshot, because a long snapshot lets the WAL grow
+_ENTRIES: Final = (
+    f"SELECT position, site_no, physical, logical, table_no, state, {stored_events.SIZE_SQL}"  # noqa: S608
+    " FROM meshnode_log"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,19 +73,11 @@ def _scan(rows: Any, position: int, wanted: LogFilter, limit: int, size: int) ->
 
 
 def _rows(tx: Tx, position: int) -> Any:
-    return tx.execute(
-        "SELECT position, site_no, physical, logical, table_no, state, length(event) FROM meshnode_log"
-        " WHERE position > ? ORDER BY position LIMIT ?",
-        (position, SCAN_ROWS),
-    )
+    return tx.execute(f"{_ENTRIES} WHERE position > ? ORDER BY position LIMIT ?", (position, SCAN_ROWS))
 
 
 def _rows_back(tx: Tx, position: int) -> Any:
-    return tx.execute(
-        "SELECT position, site_no, physical, logical, table_no, state, length(event) FROM meshnode_log"
-        " WHERE position < ? ORDER BY position DESC LIMIT ?",
-        (position, SCAN_ROWS),
-    )
+    return tx.execute(f"{_ENTRIES} WHERE position < ? ORDER BY position DESC LIMIT ?", (position, SCAN_ROWS))
 
 
 def _matches(entry: Entry, wanted: LogFilter) -> bool:
@@ -98,4 +95,4 @@ def event_at(tx: Tx, position: int) -> tuple[int, bytes]:
     row = tx.execute(
         "SELECT id_prefix, CAST(event AS BLOB) FROM meshnode_log WHERE position = ?", (position,)
     ).fetchone()
-    return row[0], bytes(row[1] or b"")
+    return row[0], stored_events.unpack(bytes(row[1] or b""))

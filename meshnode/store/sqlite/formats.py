@@ -647,6 +647,13 @@ INSERT INTO meshnode_meta (name, value)
     SELECT 'unindexed_blobs', 1 FROM meshnode_log WHERE instr(event, CAST(':meshnode-blob' AS BLOB)) LIMIT 1;
 """
 
+# From this format on, new events are packed (stored_events.py). Existing events and changes stay as they are.
+_FORMAT_11 = """
+-- The log position of the event that supplies a change's values, site and clock, or null (changes.py)
+ALTER TABLE meshnode_changes ADD COLUMN position INTEGER;
+CREATE INDEX meshnode_changes_position ON meshnode_changes (position) WHERE position NOT NULL;
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -658,4 +665,5 @@ MIGRATIONS: Final = (
     _FORMAT_8,
     _FORMAT_9,
     _FORMAT_10,
+    _FORMAT_11,
 )

@@ -14,6 +14,7 @@ from typing import Final
 
 from meshnode.errors import EnvelopeError
 from meshnode.model.event import key_bytes_untrusted
+from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -65,7 +66,8 @@ def build(tx: Tx) -> None:
 
 def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes]]:
     """Return the position and bytes of a row's events, and of any whose hash is the same."""
-    return tx.execute(_CANDIDATES, (_hash(table_no, key_bytes), table_no)).fetchall()  # type: ignore[no-any-return]
+    rows = tx.execute(_CANDIDATES, (_hash(table_no, key_bytes), table_no))
+    return [(position, stored_events.unpack(stored)) for position, stored in rows]
 
 
 def candidates_within(
@@ -74,14 +76,15 @@ def candidates_within(
     """Yield those `candidates` that are dated from `from_ms` on and precede a log position."""
     sql = f"{_CANDIDATES} WHERE entry.position < ? AND physical >= ?"
     with closing(tx.execute(sql, (_hash(table_no, key_bytes), table_no, before, from_ms))) as rows:
-        yield from rows
+        for position, stored in rows:
+            yield position, stored_events.unpack(stored)
 
 
 def _entries(rows: Iterable[tuple[int, object, object]]) -> Iterator[tuple[int, int, int]]:
     for position, table_no, data in rows:
         if type(table_no) is int and type(data) is bytes:
             try:
-                yield entry(position, table_no, key_bytes_untrusted(data))
+                yield entry(position, table_no, key_bytes_untrusted(stored_events.unpack(data)))
             except EnvelopeError:
                 continue  # `check` reports damaged events
 

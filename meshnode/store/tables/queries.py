@@ -236,21 +236,18 @@ def oldest_change(tx: Tx) -> int:
 
 
 def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[Change]:
-    """Return the changes after `seq`, stopping once `limit` changes or `size` stored bytes are reached."""
-    found = tx.execute(
-        "SELECT c.seq, t.schema, t.name, c.change FROM meshnode_changes AS c "
-        "JOIN meshnode_tables AS t ON t.no = c.table_no WHERE c.seq > ? ORDER BY c.seq LIMIT ?",
-        (seq, limit),
-    )
+    """Return the changes after `seq`, up to `limit` changes, `size` stored bytes or the first unreadable change."""
     result = []
-    for number, schema, name, data in found:
-        change = changes.unpack(data)
+    for number, schema, name, found, stored_size in changes.read_after(tx, seq, limit):
+        if found is None:
+            break
+        change = found
         if LargeValue in map(type, change.values.values()):
             size -= sum(each.blob.size for each in change.values.values() if type(each) is LargeValue)
             values = large_values.load_available(tx, change.values)  # compaction may have removed a replaced one
             change = replace(change, values=values, partial=change.partial or len(values) < len(change.values))
-        result.append(Change(number, schema, name, key_of(change.key_bytes), change))
-        size -= len(data)
+        result.append(Change(number, schema, name, cbor.load_untrusted(change.key_bytes), change))
+        size -= stored_size
         if size <= 0:
             break
     return result

@@ -28,6 +28,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.wire.stream_state import PATH
 
 pytestmark = pytest.mark.slow
@@ -185,7 +186,7 @@ def visible(bench: Bench) -> list[object]:
         for row in marks
         if bench.sql("SELECT site FROM meshnode_sites WHERE no = ?", row[0])[0][0] != bench.key.site
     ]
-    events = [data for (data,) in bench.sql("SELECT event FROM meshnode_log")]
+    events = [unpack(data) for (data,) in bench.sql("SELECT event FROM meshnode_log")]
     known = sorted(event.event_id for event in map(event_log.parse, events) if event.site != bench.key.site)
     return [sums, foreign, known]
 

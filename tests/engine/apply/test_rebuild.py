@@ -10,6 +10,7 @@ from support.engines import PLAIN, Bench
 from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.apply.rebuild import Choice, Rebuild
 from meshnode.model.hlc import Hlc
+from meshnode.store.sqlite.stored_events import unpack
 
 
 def rebuild(bench: Bench, keys: Collection[bytes] | None = None) -> int:
@@ -54,7 +55,7 @@ def test_lost_rows_and_clocks_are_restored(tmp_path: Path) -> None:
 def test_removed_events_no_longer_affect_rows(tmp_path: Path) -> None:
     bench = _filled(tmp_path)
     number = bench.sql("SELECT DISTINCT site_no FROM meshnode_log ORDER BY position DESC LIMIT 1")[0][0]
-    kept = [data for (data,) in bench.sql("SELECT event FROM meshnode_log WHERE site_no <> ?", number)]
+    kept = [unpack(data) for (data,) in bench.sql("SELECT event FROM meshnode_log WHERE site_no <> ?", number)]
     fresh = Bench(tmp_path, name="fresh.db")
     fresh.engine.register_table(PLAIN)
     fresh.deliver(kept)

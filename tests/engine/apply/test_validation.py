@@ -26,6 +26,7 @@ from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
 from meshnode.store.log import watermarks
+from meshnode.store.sqlite.stored_events import pack
 
 VECTORS = load("events")
 SCOPE = Scope(("main.*", "!main.secrets"))
@@ -279,7 +280,7 @@ def test_13_6_beyond_the_skew_bound(tmp_path: Path) -> None:
     assert bench.deliver([upsert(bench, at=AFTER, key={"id": 2})]) == ["applied"]
     assert _watermark(bench, 2) == BEFORE
     assert "skew" in bench.notices()
-    assert bench.sql("SELECT count(*) FROM meshnode_log WHERE event = ?", data) == [(0,)]
+    assert bench.sql("SELECT count(*) FROM meshnode_log WHERE event = ?", pack(data)) == [(0,)]
     bench.time.now_ms += AT
     assert bench.deliver([data]) == ["applied"]
     assert _watermark(bench, 2) == SKEW_MS + AT

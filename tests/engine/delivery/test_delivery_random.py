@@ -15,6 +15,7 @@ from support.pair import Node, Stopped, Wire, mesh
 from support.records import founding, vouch
 
 from meshnode.limits import GENESIS_REWIND_MS
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.wire.frames import FEATURES
 
 pytestmark = pytest.mark.slow
@@ -100,7 +101,7 @@ class World:
                 " WHERE position <= (SELECT max(cursor) FROM meshnode_outbound) AND site <> ?",
                 receiver.site,
             )
-            assert {row[0] for row in settled} <= receiver.events()
+            assert {unpack(row[0]) for row in settled} <= receiver.events()
 
 
 def check_converged(left: Node, right: Node) -> None:

@@ -40,6 +40,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import ack_history, outbound_stream, resend_queue
 from meshnode.store.log import event_log, watermarks
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Advance, NewEpoch
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURES, Batch, Live, Records, digest, encode_frame
@@ -439,7 +440,7 @@ def watermarks_are_true(author: Node, holder: Node) -> None:
                 "SELECT physical, logical, event FROM meshnode_log JOIN meshnode_sites ON no = site_no WHERE site = ?",
                 author.site,
             )
-            if event in missing
+            if unpack(event) in missing
         )
         assert told[0] < lowest
 

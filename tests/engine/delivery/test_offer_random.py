@@ -20,6 +20,7 @@ from meshnode.limits import GENESIS_REWIND_MS, OFFER_WAIT_MS
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.log.watermarks import all_watermarks
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 from meshnode.wire.stream_state import PATH
 
@@ -178,7 +179,7 @@ def passed(sender: Node, receiver: Node) -> set[bytes]:
             "SELECT l.position, s.site, l.event FROM meshnode_log AS l JOIN meshnode_sites AS s ON s.no = l.site_no"
         )
         return {
-            bytes(event)
+            unpack(bytes(event))
             for position, author, event in rows
             if author != receiver.site
             and position not in again

@@ -21,6 +21,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import catch_ups, offers
 from meshnode.store.log import history_gaps
 from meshnode.store.log.watermarks import all_watermarks
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Commit
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frame_decoder import decode_events_untrusted
@@ -119,7 +120,9 @@ def test_the_log_goes_in_order_without_history_or_without_the_feature(nodes, ver
     if versions > 1:
         b.features = tuple(each for each in b.features if each != FEATURE_STATE)
     finish(wire := Wire(a, b))
-    assert received(wire.right) == [event for (event,) in a.query("SELECT event FROM meshnode_log ORDER BY position")]
+    assert received(wire.right) == [
+        unpack(event) for (event,) in a.query("SELECT event FROM meshnode_log ORDER BY position")
+    ]
 
 
 def test_an_interrupted_catch_up_resumes_and_includes_later_writes(nodes):

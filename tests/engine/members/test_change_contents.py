@@ -230,6 +230,7 @@ def test_a_change_says_whether_this_node_wrote_it(tmp_path: Path) -> None:
 def test_a_change_stored_by_an_earlier_version_is_readable(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.engine.write([LocalChange("main", "t", ROW, {"a": 1})])
+    bench.engine.context.transact(changes.inline_all)
     ((stored,),) = bench.sql("SELECT change FROM meshnode_changes")
     earlier = msgspec.msgpack.encode(msgspec.msgpack.decode(stored)[:7])
     bench.sql("UPDATE meshnode_changes SET change = ?", earlier)

@@ -25,6 +25,7 @@ from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.store.tables import shapes
 
 MANY = BATCH_EVENTS * 9 + 17  # more rows than one transaction rebuilds
@@ -72,7 +73,7 @@ def _fresh(bench: Bench, create: str) -> Bench:
     other = Bench(bench.path.parent, name="fresh.db")
     other.sql(create)
     other.engine.register_table(TableSpec("main", "t"))
-    events = [data for (data,) in bench.sql("SELECT event FROM meshnode_log ORDER BY position")]
+    events = [unpack(data) for (data,) in bench.sql("SELECT event FROM meshnode_log ORDER BY position")]
     for start in range(0, len(events), 1000):
         other.deliver(events[start : start + 1000])
     return other

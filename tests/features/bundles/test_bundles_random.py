@@ -24,6 +24,7 @@ from meshnode.errors import MeshError
 from meshnode.limits import GENESIS_REWIND_MS
 from meshnode.store.log.event_log import parse
 from meshnode.store.log.watermarks import all_watermarks
+from meshnode.store.sqlite.stored_events import unpack
 
 WHO = st.integers(0, 2)
 CARRIED = st.tuples(st.just("carry"), WHO, st.integers(1, 2), st.one_of(st.none(), st.none(), st.integers(20, 70)))
@@ -153,7 +154,7 @@ class World:
             for taker in self.nodes:
                 if giver is not taker and not (self.lost and taker is self.nodes[2]):
                     acknowledged = giver.query(ACKNOWLEDGED, taker.site, taker.site)
-                    assert {row[0] for row in acknowledged} <= taker.events()
+                    assert {unpack(row[0]) for row in acknowledged} <= taker.events()
 
     def no_watermark_claims_too_much(self) -> None:
         there = [set(node.events()) for node in self.nodes]

@@ -16,6 +16,7 @@ from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
+from meshnode.store.sqlite.stored_events import unpack
 
 CASES = int(os.environ.get("MESHNODE_CASES", "1"))
 FIRST = int(os.environ.get("MESHNODE_SEED", "1"))
@@ -78,7 +79,7 @@ class Run:
 
     def log(self, node: Node, after: int = 0) -> list[Event]:
         rows = node.query("SELECT event FROM meshnode_log WHERE position > ? ORDER BY position", after)
-        return [event_log.parse(bytes(row[0])) for row in rows]  # type: ignore[call-overload]
+        return [event_log.parse(unpack(bytes(row[0]))) for row in rows]  # type: ignore[call-overload]
 
     def concurrent(self, one: bytes, other: bytes) -> bool:
         return other not in self.had[one] and one not in self.had[other]

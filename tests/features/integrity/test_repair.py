@@ -16,6 +16,7 @@ from meshnode.features.integrity.findings import Findings
 from meshnode.features.integrity.repair import RepairJob
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc
+from meshnode.store.sqlite.stored_events import pack
 from meshnode.store.tables import shapes
 
 
@@ -148,7 +149,7 @@ def repair(node: Node) -> None:
 
 LOST: dict[str, str] = {
     "gone": "DELETE FROM meshnode_log WHERE event = ?",
-    "damaged": "UPDATE meshnode_log SET event = CAST(substr(event, 1, 200) AS BLOB) WHERE event = ?",
+    "damaged": "UPDATE meshnode_log SET event = CAST(substr(event, 1, length(event) - 20) AS BLOB) WHERE event = ?",
     "forged": "UPDATE meshnode_log SET event = substr(event, 1, length(event) - 1) || x'00' WHERE event = ?",
 }
 
@@ -162,7 +163,7 @@ def test_a_lost_event_is_refetched_and_its_stream_resumes(tmp_path: Path, how: s
     written = [(first if whose == "another's" else second).write("row", title) for title in ("old", "new")]
     wire.settle()
     event = written[-1]
-    second.query(LOST[how], event.data)
+    second.query(LOST[how], pack(event.data))
 
     onward = Wire(second, third)
     onward.settle()

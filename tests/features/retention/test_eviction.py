@@ -21,6 +21,7 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.delivery import inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import removed_ranges
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.wire.stream_state import AdoptEpoch
 
 NOW = TestTime().now_ms
@@ -83,7 +84,7 @@ def test_a_new_member_gets_current_rows_from_retained_events(bench: Bench, tmp_p
     joiner = Bench(tmp_path / "j", own=3)
     joiner.engine.register_table(PLAIN)
     joiner.time.now_ms = NOW + 100_000
-    joiner.deliver([each[0] for each in bench.sql("SELECT event FROM meshnode_log ORDER BY position")])
+    joiner.deliver([unpack(each[0]) for each in bench.sql("SELECT event FROM meshnode_log ORDER BY position")])
     assert joiner.digest() == bench.digest()
 
 

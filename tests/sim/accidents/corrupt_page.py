@@ -13,6 +13,7 @@ from meshnode.features.integrity.salvage import Rebuilder
 from meshnode.features.integrity.salvage_log import LogSalvage
 from meshnode.features.integrity.salvage_reader import Salvage
 from meshnode.store.sqlite.database import Database
+from meshnode.store.sqlite.stored_events import unpack
 from meshnode.store.tables.manifest import read_manifest
 from sim.accidents import Accident, PlantedFault
 from sim.disk import Copy
@@ -50,7 +51,7 @@ def strike(world, chance):
     with closing(Database(path, sqlite=sqlite3)) as database:
         rebuilder.build(database, context.incarnation)
         with database.snapshot() as tx:
-            lost = own - {data for (data,) in tx.execute("SELECT event FROM meshnode_log")}
+            lost = own - {unpack(data) for (data,) in tx.execute("SELECT event FROM meshnode_log")}
     if lost:
         raise Violation("OwnWritesSalvaged", f"node {node.number} lost {len(lost)} readable events of its own")
     node.restore(Copy(path.read_bytes(), b""), node.dropped)

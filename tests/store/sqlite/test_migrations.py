@@ -7,13 +7,15 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.engines import Bench
+from support.engines import PLAIN, Bench
 
 from meshnode.errors import StoreError
+from meshnode.store.log import changes, event_log
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Database
 from meshnode.store.sqlite.formats import MIGRATIONS
 from meshnode.store.sqlite.reader import Reader
+from meshnode.store.sqlite.stored_events import pack
 
 
 def of_format(path: Path, number: int) -> None:
@@ -70,3 +72,24 @@ def test_a_newer_format_is_refused_with_upgrade_advice(tmp_path: Path) -> None:
         bench.reopen()
     with pytest.raises(StoreError, match="upgrade meshnode on this device"):
         read(bench.path)
+
+
+def test_format_10_keeps_its_events_and_changes_beside_packed_ones(tmp_path: Path) -> None:
+    bench = Bench(tmp_path)
+    bench.engine.register_table(PLAIN)
+    old, new = (bench.event(2, at, {"id": 1}, {"a": at}) for at in (1, 2))
+    bench.deliver([old])
+    before = bench.changes()
+    bench.engine.context.transact(changes.inline_all)
+    bench.sql("UPDATE meshnode_log SET event = ?", old.data)
+    bench.sql("DROP INDEX meshnode_changes_position")
+    bench.sql("ALTER TABLE meshnode_changes DROP COLUMN position")
+    bench.sql("UPDATE meshnode_meta SET value = 10 WHERE name = 'format'")
+
+    bench.reopen()
+
+    assert bench.deliver([old, new]) == ["duplicate", "applied"]
+    assert bench.sql("SELECT event FROM meshnode_log") == [(old.data,), (pack(new.data),)]
+    assert [bench.read(event_log.read_at, at) for at in (1, 2)] == [old.data, new.data]
+    assert bench.changes()[:1] == before
+    assert [each.change.values for each in bench.changes()] == [{"a": 1}, {"a": 2}]

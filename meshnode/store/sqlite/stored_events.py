@@ -1,0 +1,93 @@
+"""The stored form of an event in `meshnode_log.event`. Every reader of that column goes through this module.
+
+`pack` cuts out the byte strings that the protocol repeats in every event, and `unpack` puts them back. A stored event
+depends on no other row, so damage never spreads beyond it. The first byte tells the forms apart:
+
+    0x01, 0x02   an upsert or a delete: four lengths, then the parts between the fixed strings
+    0x00         the rest is the original, which itself starts with one of these three bytes
+    other        the original, as up to format 10
+
+The encoded row key and the suffix of a blob reference are never cut, so SQL's `instr` finds them in either form.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+from meshnode.codec.digest import blake3_256
+
+T = TypeVar("T")
+
+# These strings are part of the stored format, so they are not derived from the codec.
+_HEADER: Final = b"\x84\x58\x28\xa3\x01\x27\x03\x71sovm/ssp-event-v1\x04\x50"
+_PAYLOAD: Final = b"\xa7\x67payload"
+_ROW_KEY: Final = b"\x67row_key"
+_OPERATIONS: Final = {1: b"\x69operation\x66upsert\x6atable_name", 2: b"\x69operation\x66delete\x6atable_name"}
+_LOGICAL: Final = b"\x6bhlc_logical"
+_PHYSICAL: Final = b"\x6ctable_schema\x64main\x6fhlc_physical_ms\x1b\x00\x00"
+_TAIL_BYTES: Final = 72  # the rest of the physical time, and the signature with its head
+_TAIL_START: Final = -len(_PHYSICAL) - _TAIL_BYTES
+_ESCAPE: Final = b"\x00"
+_TAGS: Final = (_ESCAPE, b"\x01", b"\x02")
+_PREAMBLE_BYTES: Final = 5  # the tag and the four lengths
+_SAVED_BYTES: Final = len(_HEADER + _PAYLOAD + _ROW_KEY + _OPERATIONS[1] + _LOGICAL + _PHYSICAL) - _PREAMBLE_BYTES
+_LARGEST_PACKED: Final = 4096  # a larger event would gain under 3%, and `SIZE_SQL` would have to read all of it
+
+SIZE_SQL: Final = (
+    f"length(event) + CASE WHEN length(event) > {_LARGEST_PACKED} THEN 0"
+    f" WHEN substr(event, 1, 1) IN (x'01', x'02') THEN {_SAVED_BYTES} ELSE 0 END"
+)
+"""An SQL expression for the original size of a log row's event."""
+
+
+def pack(data: bytes) -> bytes:
+    """Return the stored form of any byte string. One that lacks the usual layout is stored whole."""
+    if len(data) <= _LARGEST_PACKED and data.startswith(_HEADER) and data.startswith(_PHYSICAL, _TAIL_START):
+        signer, has_payload, rest = data[len(_HEADER) : _TAIL_START].partition(_PAYLOAD)
+        # A key may contain these strings too. Searching from both ends towards it never cuts it.
+        columns, has_key, rest = rest.partition(_ROW_KEY)
+        rest, has_logical, logical = rest.rpartition(_LOGICAL)
+        tag = 2 if columns == b"\xf6" else 1
+        key, has_operation, table = rest.rpartition(_OPERATIONS[tag])
+        numbers = (tag, len(signer), len(key), len(table), len(logical))
+        if has_payload and has_key and has_logical and has_operation and max(numbers) <= 0xFF:
+            return b"".join((bytes(numbers), signer, key, table, logical, columns, data[-_TAIL_BYTES:]))
+    return _ESCAPE + data if data.startswith(_TAGS) else data
+
+
+def unpack(stored: T) -> T | bytes:
+    """Return the bytes that were packed. Never raises: a damaged value yields something that `verified` rejects."""
+    if type(stored) is not bytes or not stored.startswith(_TAGS):
+        return stored
+    if stored[0] == 0 or len(stored) < _PREAMBLE_BYTES:
+        return stored[1:]
+    key = _PREAMBLE_BYTES + stored[1]
+    table = key + stored[2]
+    logical = table + stored[3]
+    columns = logical + stored[4]
+    parts = (
+        _HEADER,
+        stored[_PREAMBLE_BYTES:key],
+        _PAYLOAD,
+        stored[columns:-_TAIL_BYTES],
+        _ROW_KEY,
+        stored[key:table],
+        _OPERATIONS[stored[0]],
+        stored[table:logical],
+        _LOGICAL,
+        stored[logical:columns],
+        _PHYSICAL,
+        stored[-_TAIL_BYTES:],
+    )
+    return b"".join(parts)
+
+
+def id_prefix(event_id: bytes) -> int:
+    """Return the first 8 bytes of an event id as a signed integer."""
+    return int.from_bytes(event_id[:8], signed=True)
+
+
+def verified(stored: object, prefix: object) -> bytes | None:
+    """Return the original bytes, or None if they do not match the row's id prefix (SSP/1 §3)."""
+    data = unpack(stored)
+    return data if type(data) is bytes and id_prefix(blake3_256(data)) == prefix else None

@@ -1,0 +1,87 @@
+"""The stored form of an event gives back its exact bytes, whatever they are."""
+
+import random
+import sqlite3
+from contextlib import closing
+
+from support.records import MESH_ID, site_key
+
+from meshnode.model.event import author_event
+from meshnode.model.hlc import Hlc
+from meshnode.store.sqlite.stored_events import SIZE_SQL, id_prefix, pack, unpack, verified
+
+# Texts whose CBOR encoding contains the strings that `pack` cuts out.
+TRAPS = (
+    "row_key",
+    "grow_key",
+    "gpayload",
+    "ioperationfupsertjtable_name",
+    "ioperationfdeletejtable_name",
+    "khlc_logical",
+    "ltable_schemadmainohlc_physical_ms\x1b\x00\x00",
+)
+
+
+def event(key, columns, table="notes", schema="main", hlc=(1_800_000_000_000, 0)):
+    return author_event(site_key(1), MESH_ID, schema=schema, table=table, row_key=key, columns=columns, hlc=Hlc(*hlc))
+
+
+def random_event(chooser):
+    def name():
+        return chooser.choice((*TRAPS, "n" * 128, "a", "b", "id", "title", "é"))
+
+    def value():
+        return chooser.choice((name(), chooser.randbytes(chooser.choice((0, 9, 240, 3800))), chooser.getrandbits(40)))
+
+    columns = {name(): chooser.choice((value(), None, 0.5, True)) for _ in range(chooser.randrange(4))}
+    physical = chooser.choice((0, 2**64 - 1, *[1_800_000_000_000] * 8))
+    return event(
+        {name(): value()},
+        chooser.choice((None, columns, columns)),
+        name(),
+        chooser.choice((name(), *["main"] * 8)),
+        (physical, chooser.choice((0, 24, 2**64 - 1))),
+    )
+
+
+def mutated(chooser, data):
+    start = chooser.choice((0, chooser.randrange(len(data))))
+    end = chooser.choice((start, start + 1, chooser.randint(start, len(data)), len(data)))
+    inserted = chooser.choice((b"", b"\0", b"\1", b"\2", chooser.randbytes(3), chooser.choice(TRAPS).encode()))
+    return data[:start] + inserted + data[end:]
+
+
+def test_events_keep_their_bytes_size_and_key():
+    chooser, packed = random.Random(11), 0
+    with closing(sqlite3.connect(":memory:")) as db:
+        for _ in range(1500):
+            each = random_event(chooser)
+            stored = pack(each.data)
+            packed += len(stored) < len(each.data)
+            assert verified(stored, id_prefix(each.event_id)) == each.data
+            assert db.execute(f"SELECT {SIZE_SQL} FROM (SELECT ? AS event)", (stored,)).fetchone() == (len(each.data),)
+            assert each.key_bytes in stored  # `forget` searches for it
+    assert 300 < packed < 1200
+
+
+def test_any_bytes_round_trip_and_damage_is_detected():
+    chooser = random.Random(12)
+    for _ in range(300):
+        each = random_event(chooser)
+        stored = pack(each.data)
+        for _ in range(20):
+            data, damaged = mutated(chooser, each.data), mutated(chooser, stored)
+            assert unpack(pack(data)) == data
+            assert verified(damaged, id_prefix(each.event_id)) in (None, each.data)
+    assert [verified(value, 0) for value in (None, 7, "text", b"", b"\1", b"\2\xff\xff\xff\xff")] == [None] * 6
+
+
+def test_the_stored_layout_does_not_change():
+    upsert, delete = event({"id": 1}, {"a": 2}).data, event({"id": 1}, None).data
+    site, middle, clock = site_key(1).site, b"\xa1bid\x01enotes\x00", b"\x01\xa3\x18\x5c\x50\x00"
+    for data, stored in (
+        (upsert, b"\x01\x13\x05\x06\x01" + site + b"\xa0\x58\x74" + middle + b"\xa1aa\x02" + clock + upsert[-66:]),
+        (delete, b"\x02\x13\x05\x06\x01" + site + b"\xa0\x58\x71" + middle + b"\xf6" + clock + delete[-66:]),
+    ):
+        assert pack(data) == stored
+        assert unpack(stored) == unpack(data) == data
