@@ -21,7 +21,7 @@ _LANE: Final = b"blobs"  # all chunks share one turn at the writer, beside local
 def write_chunk(storage: Storage, job: Callable[[Context, Tx], T], size: int) -> asyncio.Future[T]:
     """Queue a transaction that stores `size` bytes, and a checkpoint after it.
 
-    Left to itself, SQLite would checkpoint 16 chunks at once, which stalls the writer for about 100 ms.
+    Left to itself, SQLite would checkpoint up to 16 chunks at once, which stalls the writer for about 100 ms.
     """
     written = storage.submit(lambda engine: engine.context.transact(lambda tx: job(engine.context, tx)), _LANE)
     if size > BLOB_CHUNK_BYTES // 2:

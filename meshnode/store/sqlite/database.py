@@ -11,6 +11,7 @@ from types import ModuleType
 from typing import Any, Protocol
 
 from meshnode.errors import BusyError, StoreError
+from meshnode.store.sqlite import wal_size
 from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
@@ -22,8 +23,6 @@ STATEMENT_CACHE = 512  # prepared statements cached by the write connection
 _SQLITE_BUSY = 5
 _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the instant after BEGIN
 CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB
-CHECKPOINT_PAGES = 4000  # at SQLite's default of 1000, every full batch would trigger a checkpoint and a second fsync
-WAL_KEPT_BYTES = 16 * 1024 * 1024  # a WAL that grew during a long read is truncated to this after a checkpoint
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
 _PROGRESS_STEPS = 1000  # SQLite VM steps between calls of a progress handler
@@ -142,6 +141,8 @@ class Database:
     `sqlite` is the DB-API module: sqlite3, or SQLCipher together with `key`. Raises StoreError if the file is unusable.
     """
 
+    _wal_mib = 0  # the WAL size limit in effect
+
     def __init__(
         self,
         path: Path,
@@ -172,8 +173,7 @@ class Database:
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
             self._connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-            self._connection.execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
-            self._connection.execute(f"PRAGMA journal_size_limit = {WAL_KEPT_BYTES}")
+            self._limit_wal()
             self._connection.execute("PRAGMA foreign_keys = OFF")  # profile §5: rows arrive in any order
             self._guard = self._guard_files()
         except sqlite.DatabaseError as error:
@@ -196,6 +196,7 @@ class Database:
             yield tx
             done = self._timing.now()
             self._check_files()
+            self._limit_wal()
             tx.execute("COMMIT")
             self._check_files()  # only a check after the commit proves that it can be found again
             self._timing.committed(done - begun, self._timing.now() - done)
@@ -218,6 +219,11 @@ class Database:
             self._connection.execute("COMMIT")
             self._guard.unlock_writer()
         raise BusyError(f"cannot keep the database {self.path} locked: stop copying its files, and try again")
+
+    def _limit_wal(self) -> None:
+        if (mib := wal_size.limit_mib(self._connection)) != self._wal_mib:
+            wal_size.set_limit(self._connection, mib)
+            self._wal_mib = mib
 
     def _check_files(self) -> None:
         """Roll back and raise StoreError if a file of the database was deleted, moved or replaced."""

@@ -9,7 +9,9 @@ from support.nodes import add_notes, loopback
 from meshnode import Node, open_database
 from meshnode.errors import StoreError
 from meshnode.features.adoption.file import app_file
-from meshnode.store.sqlite.database import CHECKPOINT_PAGES
+from meshnode.limits import MIB
+from meshnode.store.sqlite.database import Database
+from meshnode.store.sqlite.wal_size import CHECKPOINT_PAGES
 
 
 def pragmas(db, *names):
@@ -30,7 +32,21 @@ async def test_connections_flush_the_drive_and_leave_checkpoints_to_the_owner(tm
     with closing(file.writer()) as writer, writer.snapshot() as tx:
         assert pragmas(tx, *names) == [1, 1, CHECKPOINT_PAGES]
     with closing(open_database(tmp_path / "home")) as guest, app_file.open_file(file.path) as adopted:
-        assert pragmas(guest, *names) == pragmas(adopted, *names) == [1, 1, 4 * CHECKPOINT_PAGES]
+        assert pragmas(guest, *names) == pragmas(adopted, *names) == [1, 1, 16_000]
+
+
+def test_the_wal_stays_in_proportion_to_the_database(tmp_path):
+    with closing(Database(tmp_path / "a.db", sqlite=sqlite3)) as database:
+
+        def grow(size):
+            with database.transaction() as tx:
+                tx.execute("CREATE TABLE IF NOT EXISTS t (data)")
+                tx.execute("INSERT INTO t VALUES (zeroblob(?))", (size,))
+            return (tmp_path / "a.db-wal").stat().st_size
+
+        assert max(grow(40_000) for _ in range(60)) <= MIB
+        assert grow(10 * MIB) > 10 * MIB
+        assert grow(1) == 3 * MIB
 
 
 async def test_doctor_warns_of_the_wal_reset_bug_once_an_application_writes_the_database(tmp_path, monkeypatch):
