@@ -1,7 +1,8 @@
 """A simulated disk: a node's files survive crashes, but unsynced writes may not.
 
 Files live in a memory-backed folder if there is one, and are never really synced. Instead, everything written before
-the latest `BEGIN` counts as durable, and a crash may lose any part of the WAL after that point.
+the latest `BEGIN` counts as durable, and a crash may lose any part of the WAL after that point. SQLite also syncs the
+WAL before a checkpoint, so frames that were copied into the database are durable too.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import os
 import shutil
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from sim.chance import Chance
@@ -17,6 +18,7 @@ from sim.chance import Chance
 _HEADER = 32
 _FRAME_HEADER = 24
 _INDEX_HEADER = struct.Struct("=IIIBBHIIII8s")  # SQLite's WAL index header, up to the salts
+_CHECKPOINTED_AT = 96  # offset of the number of checkpointed frames in the WAL index
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +85,7 @@ class Disk:
         wal, fate = copy.wal, "kept"
         if unsure and wal:
             start = safe.end if safe.salts == now.salts else _HEADER
-            wal, fate = _torn(wal, start, chance)
+            wal, fate = _torn(wal, max(start, replace(now, frames=self._checkpointed()).end), chance)
         if chance.hit(0.3):  # partial frames of an uncommitted transaction
             wal += chance.data(chance.between(1, 200)) if wal else b""
         self._release()
@@ -103,6 +105,10 @@ class Disk:
         assert self._index is not None
         head = _INDEX_HEADER.unpack(os.pread(self._index, _INDEX_HEADER.size, 0))
         return WalMark(head[-1], head[6], 65536 if head[5] == 1 else head[5])
+
+    def _checkpointed(self) -> int:
+        assert self._index is not None
+        return int(struct.unpack("=I", os.pread(self._index, 4, _CHECKPOINTED_AT))[0])
 
     def _release(self) -> None:
         if self._index is not None:
