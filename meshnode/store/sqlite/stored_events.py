@@ -57,7 +57,7 @@ def pack(data: bytes) -> bytes:
 
 def unpack(stored: T) -> T | bytes:
     """Return the bytes that were packed. Never raises: a damaged value yields something that `verified` rejects."""
-    if type(stored) is not bytes or not stored.startswith(_TAGS):
+    if not isinstance(stored, bytes) or not stored.startswith(_TAGS):
         return stored
     if stored[0] == 0 or len(stored) < _PREAMBLE_BYTES:
         return stored[1:]
