@@ -16,6 +16,7 @@ from meshnode.control.client import ControlClient
 from meshnode.control.server import serve_node
 from meshnode.home.directory import Home
 from meshnode.store.sqlite import row_hashes
+from meshnode.store.sqlite.stored_events import unpack
 
 
 @pytest.fixture
@@ -64,7 +65,10 @@ def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock,
     if compacted:
         done(home, "compact")
     with closing(sqlite3.connect(Home(home).database_path)) as db:
+        db.create_function("unpack", 1, unpack)
         db.executescript(
+            "UPDATE meshnode_log SET event = unpack(event); DELETE FROM meshnode_changes;"
+            "DROP INDEX meshnode_changes_position; ALTER TABLE meshnode_changes DROP COLUMN position;"
             "DROP TRIGGER meshnode_log_dereferenced; DROP TABLE meshnode_waiting; DROP TABLE meshnode_blobs;"
             "DROP TABLE meshnode_blob_chunks; DROP TABLE meshnode_blob_refs; DROP TABLE meshnode_blob_holders;"
             "DROP TABLE meshnode_log_rows; DROP TABLE meshnode_history_gaps;"
