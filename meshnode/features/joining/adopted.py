@@ -17,6 +17,7 @@ from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.model.tokens import plain_name
+from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, row_states
 from meshnode.store.tables.adopted_files import Existing
@@ -77,6 +78,7 @@ def _empty_table(context: Context, tx: Tx, number: int) -> None:
         dropped = [key for key, state, _ in page if state.exists or not _is_unique_delete(tx, table, key)]
         row_states.remove(tx, number, dropped)
     tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
+    changes.inline_all(tx)
     for name in ("log", "pending", "conflicts", "file_conflicts"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608
 

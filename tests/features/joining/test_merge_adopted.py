@@ -13,6 +13,7 @@ from support.separate import invite, separate, synced
 
 from meshnode.errors import UsageError
 from meshnode.store.log import schema_records
+from meshnode.store.tables.queries import changes_since
 
 pytestmark = pytest.mark.slow
 
@@ -45,9 +46,11 @@ async def test_rows_with_the_same_id_stay_apart(tmp_path: Path) -> None:
             await asyncio.sleep(0.003)
             run(file, album(f"{file.stem}2") + f"INSERT INTO settings VALUES ('theme', '{file.stem}')")
             await node.wait(timeout_s=60)
+        feed = await b.storage.read(lambda tx: changes_since(tx, 0, 100, 2**20))
 
         await b.join(await invite(a))
 
+        assert await b.storage.read(lambda tx: changes_since(tx, 0, len(feed), 2**20)) == feed != []
         await synced(b, a, b)
         for file in files:
             run(file, album(f"{file.stem}3"))
