@@ -18,6 +18,8 @@ from meshnode.api.views.apps import ProjectionPage
 from meshnode.features.apps.projection import Projection
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
+from meshnode.store.sqlite.reader import Reader
+from meshnode.store.tables.queries import changes_since
 from meshnode.util.notifier import ChangeNotifier
 
 pytestmark = pytest.mark.slow
@@ -66,9 +68,10 @@ async def test_a_killed_app_resumes_without_gaps_or_duplicates(tmp_path: Path) -
 
 def _changes(path: Path) -> list[changes.RowChange]:
     """Return the change feed, which must contain each change once, in the node's order."""
-    with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as plain:
-        found = plain.execute("SELECT change FROM meshnode_changes ORDER BY seq").fetchall()
-    return [changes.unpack(each) for (each,) in found]
+    with closing(Reader(path, sqlite=sqlite3)) as reader, reader.snapshot() as tx:
+        found = [each.change for each in changes_since(tx, 0, 2**31, 2**40)]
+        assert tx.execute("SELECT count(*) FROM meshnode_changes").fetchone() == (len(found),)
+    return found
 
 
 async def _write(node: Node) -> None:
