@@ -194,9 +194,9 @@ def test_every_step_is_bounded(tmp_path: Path) -> None:
     assert bench.sql("SELECT count(*) FROM meshnode_log") == [(0,)]
     assert bench.sql("SELECT count(*) FROM t") == [(0,)]
     assert len(worst) > 15
-    rows_per_event = 3  # the log, its counter and its index by row
+    rows_per_event = 4  # the log, its counter, its index by row and the change that referred to it
     assert worst[0] < 1.2 * rows_per_event * purge.STEPS_AT_ONCE * purge.EVENTS_PER_STEP
-    assert max(worst[1:]) <= 3 * BATCH_EVENTS + 10  # a batch of rows, with its clocks and its changes
+    assert max(worst[1:]) <= rows_per_event * BATCH_EVENTS + 10
 
 
 # --- concurrent activity
