@@ -11,6 +11,7 @@ pid and later the exit code. The server exits when its stdin closes.
 
 from __future__ import annotations
 
+import atexit
 import gc
 import importlib
 import json
@@ -130,7 +131,30 @@ class Server:
             connection.close()
 
 
-def run_request(request: dict[str, Any]) -> None:
+class QuickExit:
+    """Ends a command without unloading the preloaded modules, which takes longer than most commands.
+
+    Create it before any import that registers an exit handler, so that Python joins the threads and runs the other
+    handlers first.
+    """
+
+    def __init__(self) -> None:
+        self.code: int | None = None  # None leaves the exit to Python
+        atexit.register(self._exit)
+
+    def _exit(self) -> None:
+        if self.code is None:
+            return
+        gc.collect()  # reports abandoned tasks, as a full exit does
+        try:
+            sys.stdout.flush()
+            sys.stderr.flush()
+        except OSError:
+            return  # Python reports it and changes the exit code
+        os._exit(self.code)
+
+
+def run_request(request: dict[str, Any], quick_exit: QuickExit) -> None:
     """Run one command line as `python -m meshnode` does, or some code as `python -c` does."""
     os.setsid()  # never prompt on the developer's terminal
     os.chdir(request["folder"])
@@ -146,14 +170,20 @@ def run_request(request: dict[str, Any]) -> None:
 
         vars(pkcs8)["_COST"] = int(cost)
     code = request["code"]
-    if code is None:
-        runpy.run_module("meshnode", run_name="__main__", alter_sys=True)
-    else:
+    if code is not None:
         exec(compile(code, "<code>", "exec"), {"__name__": "__main__"})
+        return
+    try:
+        runpy.run_module("meshnode", run_name="__main__", alter_sys=True)
+    except SystemExit as exiting:
+        if isinstance(exiting.code, int):
+            quick_exit.code = exiting.code
+        raise
 
 
 if __name__ == "__main__":
+    quick_exit = QuickExit()
     preload()
     request = Server(sys.argv[1]).run()
     if request is not None:
-        run_request(request)
+        run_request(request, quick_exit)
