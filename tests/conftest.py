@@ -21,7 +21,7 @@ from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-pytest_plugins = ["support.platforms", "support.selection", "support.temp_root"]
+pytest_plugins = ["support.platforms", "support.schema_template", "support.selection", "support.temp_root"]
 
 # The tests start Python hundreds of times, and without cached bytecode each start compiles the package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

@@ -27,9 +27,8 @@ from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import ValidationResult
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
-from meshnode.store.sqlite.migrations import migrate
 from meshnode.sync.effects import (
     Close,
     Effect,
@@ -87,7 +86,7 @@ class Node:
         """Start the process."""
         database = Database(self.path, sqlite=sqlite3, fault=self._fault)
         with database.transaction() as tx:
-            migrate(tx)
+            migrations.migrate(tx)
             if meta.read(tx, meta.SITE) is None:
                 meta.write(tx, meta.MESH_ID, MESH_ID)
                 meta.write(tx, meta.FOUNDER, FOUNDER.public_key)

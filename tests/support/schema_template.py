@@ -1,0 +1,55 @@
+"""A pytest plugin that creates the internal tables of an empty database from a template.
+
+The migrations alter tables that they have just created, which takes four times as long as creating the final schema.
+Existing databases and child processes still run the migrations.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Generator
+from contextlib import closing
+from functools import cache
+from typing import Any
+
+import pytest
+
+from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.sqlite.formats import MIGRATIONS
+from meshnode.store.sqlite.migrations import migrate
+
+# These test the migrations, or damage pages that a seed selects, which must be the same outside pytest.
+WITHOUT_TEMPLATE = ("tests/compat/", "tests/sim/", "tests/store/sqlite/")
+
+
+@cache
+def template() -> list[tuple[str, tuple[Any, ...]]]:
+    """Return the statements and parameters that recreate a newly migrated database."""
+    with closing(sqlite3.connect(":memory:")) as connection:
+        migrate(Tx(connection, no_fault))
+        statements = []
+        objects = "SELECT type, name, sql FROM sqlite_master WHERE name NOT GLOB 'sqlite_*' ORDER BY rowid"
+        for kind, name, sql in connection.execute(objects).fetchall():
+            statements.append((sql, ()))
+            if kind == "table":
+                rows = connection.execute(f'SELECT * FROM "{name}"')
+                statements += [(f'INSERT INTO "{name}" VALUES ({", ".join("?" * len(row))})', row) for row in rows]
+        return statements
+
+
+def migrate_from_template(tx: Tx) -> None:
+    """Replace `migrate`. Run the real one if the database is not empty, or if a test has changed the migrations."""
+    if migrations.MIGRATIONS is not MIGRATIONS or tx.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
+        migrate(tx)
+        return
+    for sql, parameters in template():
+        tx.execute(sql, parameters)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    with pytest.MonkeyPatch.context() as patch:
+        if not item.nodeid.startswith(WITHOUT_TEMPLATE):
+            patch.setattr(migrations, "migrate", migrate_from_template)
+        return (yield)
