@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import sys
@@ -21,7 +20,13 @@ from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-pytest_plugins = ["support.platforms", "support.schema_template", "support.selection", "support.temp_root"]
+pytest_plugins = [
+    "support.collection",
+    "support.platforms",
+    "support.schema_template",
+    "support.selection",
+    "support.temp_root",
+]
 
 # The tests start Python hundreds of times, and without cached bytecode each start compiles the package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -35,11 +40,6 @@ settings.register_profile(
     "repeatable", derandomize=True, print_blob=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("repeatable")
-
-
-def pytest_collection_finish() -> None:
-    """Keep the collected suite out of garbage collections, whose pauses would run into the tests' short timeouts."""
-    gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)
