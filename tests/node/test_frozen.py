@@ -29,7 +29,9 @@ KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "text": "TEXT"}
 def freeze(script: Path, folder: Path) -> Path:
     """Freeze a script. PyInstaller finds the hooks automatically because the package is installed."""
     places = ["--distpath", folder / "dist", "--workpath", folder / "work", "--specpath", folder]
-    command = [sys.executable, "-m", "PyInstaller", "--log-level", "WARN", *map(str, places), str(script)]
+    # pydantic is optional, and in this environment it would bring Hypothesis and all of Django into the program.
+    options = ["--log-level", "WARN", "--exclude-module", "pydantic"]
+    command = [sys.executable, "-m", "PyInstaller", *options, *map(str, places), str(script)]
     built = subprocess.run(command, cwd=ROOT, stderr=subprocess.PIPE, text=True)
     assert built.returncode == 0, built.stderr
     return folder / "dist" / script.stem / script.stem
