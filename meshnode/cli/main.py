@@ -6,7 +6,9 @@ The exit codes are listed in `help/reference.py`.
 from __future__ import annotations
 
 import argparse
+import atexit
 import difflib
+import gc
 import importlib
 import os
 import re
@@ -53,6 +55,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit code."""
     _use_utf8()
     _disable_core_dumps()
+    if arguments is None:
+        atexit.register(gc.freeze)  # collecting the loaded modules at exit would take a fifth of a short command's time
     words = list(sys.argv[1:] if arguments is None else arguments)
     app = None
     try:

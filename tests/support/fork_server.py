@@ -145,7 +145,6 @@ class QuickExit:
     def _exit(self) -> None:
         if self.code is None:
             return
-        gc.collect()  # reports abandoned tasks, as a full exit does
         try:
             sys.stdout.flush()
             sys.stderr.flush()
