@@ -1,5 +1,6 @@
 """Run a build of meshnode, either the working tree or an earlier commit, in its own process."""
 
+import asyncio
 import json
 import os
 import sqlite3
@@ -10,6 +11,8 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from support.command import ended
+from support.forks import fork
 from support.ports import free_port
 
 ROOT = Path(__file__).parents[2]
@@ -77,7 +80,15 @@ class Device:
     build: Path = ROOT
 
     def run(self, *words, stdin=""):
-        return python(self.build, "-m", "meshnode", "--home", self.home, *words, stdin=stdin)
+        """Run a command, require success, and return its output. No event loop may be running."""
+        arguments = ["--home", str(self.home), *map(str, words)]
+
+        async def run():
+            return await ended(await fork(arguments, os.environ, build=self.build), stdin.encode())
+
+        result = asyncio.run(run())
+        assert result.code == 0, f"{arguments}: {result.out}{result.err}"
+        return result.out
 
     def json(self, *words):
         return json.loads(self.run(*words, "--output", "json"))

@@ -1,6 +1,8 @@
 """The release and the current build work together, whichever takes which role."""
 
 import pytest
+from support.command import ended
+from support.forks import fork
 from support.verbs import done
 
 from compat.builds import PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device, python, sql, until
@@ -18,6 +20,12 @@ def builds(request, build_of):
 
 def titles(device):
     return dict(sql(device.home / "meshnode.db", "SELECT id, title FROM notes"))
+
+
+async def test_forked_commands_use_the_requested_build(builds):
+    for build in builds:
+        result = await ended(await fork([], {}, code="import meshnode; print(meshnode.__file__)", build=build))
+        assert result.out == f"{build / 'meshnode' / '__init__.py'}\n"
 
 
 def test_pairing_sync_and_bundles(builds, tmp_path):

@@ -139,7 +139,7 @@ async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, buil
     try:
         await sees("unsent-desk")
         for key, build in (("old", old), ("new", ROOT)):
-            Device(home, build).run("put", "notes", f"id={key}")
+            python(build, "-m", "meshnode", "--home", home, "put", "notes", f"id={key}")
             await sees(key)
     finally:
         watch.kill()

@@ -20,6 +20,7 @@ from pathlib import Path
 import meshnode
 
 PIPE, DEVNULL = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
+BUILD = Path(meshnode.__file__).parents[1]
 STREAM_BYTES = 1 << 16  # output buffered before the command blocks
 
 
@@ -108,11 +109,11 @@ async def _read_all(stream: asyncio.StreamReader | None) -> bytes:
 
 
 @cache
-def _server() -> Path:
-    """Start a fork server that exits with this process, and return its socket path."""
+def _server(build: Path) -> Path:
+    """Start a fork server for the package in `build`, and return its socket path. It exits with this process."""
     folder = Path(tempfile.mkdtemp(prefix="meshnode-forks-"))
     program = [sys.executable, str(Path(__file__).parent / "fork_server.py"), str(folder / "socket")]
-    environment = {**os.environ, "PYTHONPATH": str(Path(meshnode.__file__).parents[1])}
+    environment = {**os.environ, "PYTHONPATH": str(build)}
     pipe = subprocess.PIPE
     server = subprocess.Popen(program, stdin=pipe, stdout=pipe, env=environment, start_new_session=True)
     atexit.register(_stop, server, folder)
@@ -136,12 +137,18 @@ async def fork(
     stdout: int = PIPE,
     stderr: int = PIPE,
     code: str | None = None,
+    build: Path | None = None,
 ) -> Running | asyncio.subprocess.Process:
-    """Start `meshnode ARGUMENTS`, or `code` if given. Each stream is PIPE, DEVNULL or a file descriptor."""
+    """Start `meshnode ARGUMENTS`, or `code` if given. Each stream is PIPE, DEVNULL or a file descriptor.
+
+    `build` is a folder with another version of the package, and becomes the working directory.
+    """
+    if build is not None:
+        environment = {**environment, "PYTHONPATH": str(build)}
     if not hasattr(os, "fork"):
         program = ("-m", "meshnode") if code is None else ("-c", code)
         return await asyncio.create_subprocess_exec(
-            sys.executable, *program, *arguments, stdin=stdin, stdout=stdout, stderr=stderr, env=environment
+            sys.executable, *program, *arguments, stdin=stdin, stdout=stdout, stderr=stderr, env=environment, cwd=build
         )
     ends = [_ends(kind, reads=reads) for kind, reads in ((stdin, True), (stdout, False), (stderr, False))]
     theirs = [end for end, _, _ in ends]
@@ -149,10 +156,10 @@ async def fork(
         "arguments": list(arguments),
         "code": code,
         "environment": dict(environment),
-        "folder": os.getcwd(),
+        "folder": str(build or Path.cwd()),
     }
     connection = socket.socket(socket.AF_UNIX)
-    connection.connect(str(await asyncio.to_thread(_server)))
+    connection.connect(str(await asyncio.to_thread(_server, build or BUILD)))
     socket.send_fds(connection, [json.dumps(request).encode() + b"\n"], theirs)
     for end, _, made in ends:
         if made:
