@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,21 +17,21 @@ TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
 FOREIGN = re.compile(r"/work/|/tmp/venv|/tmp/design")
 
 
-def trees() -> Iterator[tuple[Path, ast.Module]]:
-    for module in MODULES:
-        yield module, ast.parse(module.read_text(encoding="utf-8"))
+@pytest.fixture(scope="module")
+def trees() -> list[tuple[Path, ast.Module]]:
+    return [(module, ast.parse(module.read_text(encoding="utf-8"))) for module in MODULES]
 
 
-def test_every_module_starts_with_a_docstring() -> None:
-    silent = [module for module, tree in trees() if not (ast.get_docstring(tree) or "").strip()]
+def test_every_module_starts_with_a_docstring(trees) -> None:
+    silent = [module for module, tree in trees if not (ast.get_docstring(tree) or "").strip()]
     late = [module for module in MODULES if not module.read_text(encoding="utf-8").startswith('"""')]
     assert (silent, late) == ([], [])
 
 
-def test_functions_fit_a_screen() -> None:
+def test_functions_fit_a_screen(trees) -> None:
     functions = [
         f"{module.name}:{node.name}"
-        for module, tree in trees()
+        for module, tree in trees
         for node in ast.walk(tree)
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and (node.end_lineno or 0) - node.lineno >= FUNCTION_LINES
@@ -40,10 +39,10 @@ def test_functions_fit_a_screen() -> None:
     assert functions == []
 
 
-def test_no_module_has_mutable_global_state() -> None:
+def test_no_module_has_mutable_global_state(trees) -> None:
     """Mutable module-level values must be upper-case constants, and `global` is not allowed."""
     kept = []
-    for module, tree in trees():
+    for module, tree in trees:
         for node in tree.body:
             targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
             value = getattr(node, "value", None)
@@ -54,9 +53,9 @@ def test_no_module_has_mutable_global_state() -> None:
     assert kept == []
 
 
-def test_private_names_of_aioquic_stay_in_one_module() -> None:
+def test_private_names_of_aioquic_stay_in_one_module(trees) -> None:
     found = []
-    for module, tree in trees():
+    for module, tree in trees:
         text = module.read_text(encoding="utf-8")
         if module == PRIVATE_MODULE or "aioquic" not in text:
             continue

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -22,17 +21,20 @@ AT = {
 }  # position of the event argument in other logging calls
 
 
-def calls() -> Iterator[tuple[str, ast.Call]]:
-    for module in sorted(PACKAGE.rglob("*.py")):
-        for node in ast.walk(ast.parse(module.read_text(encoding="utf-8"))):
-            if isinstance(node, ast.Call):
-                yield module.name, node
+@pytest.fixture(scope="module")
+def calls() -> list[tuple[str, ast.Call]]:
+    return [
+        (module.name, node)
+        for module in sorted(PACKAGE.rglob("*.py"))
+        for node in ast.walk(ast.parse(module.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Call)
+    ]
 
 
-def test_all_logging_goes_through_log_events() -> None:
+def test_all_logging_goes_through_log_events(calls) -> None:
     past = [
         f"{module}:{call.lineno}"
-        for module, call in calls()
+        for module, call in calls
         if module not in HOME
         and isinstance(call.func, ast.Attribute)
         and call.func.attr in LOGGING
@@ -41,9 +43,9 @@ def test_all_logging_goes_through_log_events() -> None:
     assert past == []
 
 
-def test_logged_events_match_the_enum() -> None:
+def test_logged_events_match_the_enum(calls) -> None:
     said: Counter[str] = Counter()
-    for module, call in calls():
+    for module, call in calls:
         at = AT.get((module, ast.unparse(call.func)), 2 if ast.unparse(call.func) == "log_event" else None)
         if at is not None:
             said[ast.unparse(call.args[at])] += 1
