@@ -23,4 +23,5 @@ def test_a_planted_fault_is_caught(name, fault):
     with planted.patch():
         outcome = run_seed(planted.seed, accident=name)
     assert outcome.checker == planted.checker, outcome.text
-    assert not run_seed(planted.seed, accident=name).failure
+    if planted.seed not in accidents.load(name).seeds:  # the test above runs those without the fault
+        assert not run_seed(planted.seed, accident=name).failure

@@ -10,6 +10,7 @@ import pytest
 from sim.checkers import CHECKERS
 from sim.faults import FAULTS, FURTHER
 from sim.run import Outcome, run_seed
+from sim.test_sim import FIXED
 
 pytestmark = pytest.mark.slow
 
@@ -61,4 +62,5 @@ def test_a_planted_fault_is_caught(name: str) -> None:
     assert outcome is not None, f"{len(SEEDS)} seeds did not show it"
     print(outcome.text)
     assert outcome.checker in checkers, outcome.text
-    assert not run_seed(outcome.seed).failure  # the seed passes without the fault
+    if outcome.seed not in FIXED:  # test_sim.py runs those without the fault
+        assert not run_seed(outcome.seed).failure

@@ -60,7 +60,8 @@ def test_the_command_in_a_failure_report_replays_its_seed() -> None:
     command = shlex.split(Outcome(3, "Settled", "something").text.splitlines()[-1])
     assert command[0] == "python"
     ran = subprocess.run([sys.executable, *command[1:]], cwd=ROOT, check=True, capture_output=True, text=True)
-    assert ran.stdout.splitlines()[-1] == f"seed 3: {run_seed(3).steps} steps, {run_seed(3).events} events"
+    outcome = run_seed(3)
+    assert ran.stdout.splitlines()[-1] == f"seed 3: {outcome.steps} steps, {outcome.events} events"
 
 
 def test_a_run_reports_where_it_fails() -> None:
