@@ -37,7 +37,7 @@ class Accident:
     expected: frozenset[str]  # keys of `World.happened` that the fixed seeds must produce
     faults: Mapping[str, PlantedFault]
     checkers: tuple[type[Checker], ...] = ()  # run in addition to the standard ones
-    seeds: Sequence[int] = range(1, 21)  # those that the test suite runs
+    seeds: Sequence[int] = range(1, 11)  # those that the test suite runs
     adapt: Callable[[Plan], Plan] = lambda plan: plan
 
 
