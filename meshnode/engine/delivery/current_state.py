@@ -14,9 +14,8 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log, gaps
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -65,27 +64,17 @@ class PositionSet:
             yield from (first + bit for bit in range(8) if bits >> bit & 1 and first + bit > position)
 
 
+def _winning_ranks(state: RowState) -> set[Rank]:
+    return set(filter(None, (state.tombstone, state.upsert, *state.columns.values())))
+
+
 class _Rows:
-    """Looks up the events that a row's state names, within one transaction."""
+    """Tells which rows cannot be shown from their winning events alone, within one transaction."""
 
     def __init__(self, context: Context, tx: Tx) -> None:
         self._context = context
         self._tx = tx
         self._tables: dict[int, ReplicatedTable | str] = {}
-
-    def winners(self, state: RowState) -> Iterator[tuple[Rank, int]]:
-        """Yield the rank and position of each winning event that is in the log, from the highest rank down."""
-        for rank in sorted(filter(None, {state.tombstone, state.upsert, *state.columns.values()}), reverse=True):
-            site_no = self._context.sites.find(self._tx, rank[SITE_OF_RANK])
-            if site_no is not None:
-                for position in event_log.positions_of(self._tx, site_no, hlc_of_rank(rank), rank[EVENT_ID_OF_RANK]):
-                    yield rank, position
-
-    def current(self, table_no: int, key: bytes, state: RowState) -> list[int]:
-        """Return the positions of the events that a peer needs in order to show the row as it is here."""
-        if self.needs_history(table_no, state):
-            return [position for position, _ in event_log.of_row(self._tx, table_no, key)]
-        return [position for _, position in self.winners(state)]
 
     def needs_history(self, table_no: int, state: RowState) -> bool:
         """Return whether only its history tells if the row is whole or the remainder of an edit (profile §5.10)."""
@@ -109,13 +98,19 @@ class StateScan:
     def step(self, context: Context, tx: Tx) -> None:
         """Read the next rows. The result is the state as of the transaction that completes the scan."""
         rows, page = _Rows(context, tx), row_states.page_of_all(tx, self._place, GATHER_ROWS)
+        ranks: list[Rank] = []
         for table_no, key, packed in page:
             self._place = table_no, key
             try:
-                for position in rows.current(table_no, key, row_states.unpack_state(packed)):
-                    self.positions.add(position)
+                state = row_states.unpack_state(packed)
+                if rows.needs_history(table_no, state):
+                    ranks += [event.rank for _, event in event_log.of_row(tx, table_no, key)]
+                else:
+                    ranks += _winning_ranks(state)
             except (CorruptStateError, EnvelopeError):
                 continue  # this row's events are sent in order
+        for position in event_log.positions_of(tx, ranks):
+            self.positions.add(position)
         if len(page) < GATHER_ROWS:
             for position in range(self._begun, context.next_position):  # these may have changed rows already read
                 self.positions.add(position)
@@ -170,10 +165,11 @@ class Superseded:
             return  # all of this row's events are sent
         if state is None or self._rows.needs_history(table_no, state):
             return
-        for rank, position in self._rows.winners(state):
-            event = event_log.read_row(self._tx, position) if position <= self._last else None
-            if event is not None and event.rank == rank and self._is_final(event):
-                yield event
+        for rank in sorted(_winning_ranks(state), reverse=True):
+            for position in event_log.positions_of(self._tx, [rank]):
+                event = event_log.read_row(self._tx, position) if position <= self._last else None
+                if event is not None and event.rank == rank and self._is_final(event):
+                    yield event
 
     def _is_final(self, event: Event) -> bool:
         """Return whether the peer was sent this event, and it still counts."""

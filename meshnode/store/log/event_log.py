@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
@@ -9,13 +10,15 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.blobs import REFERENCE_SUFFIX
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
-from meshnode.model.hlc import LAST, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import references
 from meshnode.store.log import changes, event_counts
 from meshnode.store.sqlite import bulk, row_hashes
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import id_prefix, pack, unpack, verified
 from meshnode.store.sqlite.u64 import from_sql, to_sql
+
+_RANK: Final = struct.Struct(">QQ16sq")  # the clock, the site and the id prefix
 
 APPLIED: Final = 0
 HELD: Final = 1
@@ -127,13 +130,18 @@ def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
     return None
 
 
-def positions_of(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[int]:
-    """Return the positions of the events with this site, clock and id prefix, without reading the events."""
-    found = tx.execute(
-        "SELECT position FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ?",
-        (site_no, to_sql(hlc.physical), to_sql(hlc.logical), id_prefix(event_id)),
-    )
-    return [position for (position,) in found]
+def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
+    """Yield the positions of the events whose site, clock and id prefix match a rank, without reading the events."""
+    parts = (_RANK.unpack_from(rank) for rank in ranks if len(rank) == RANK_BYTES)  # a damaged one matches nothing
+    wanted = [(site, to_sql(physical), to_sql(logical), prefix) for physical, logical, site, prefix in parts]
+    for values, parameters in bulk.values_lists(wanted):
+        found = tx.execute(
+            f"SELECT position FROM ({values}) CROSS JOIN meshnode_sites ON site = column1"  # noqa: S608  # placeholders
+            " CROSS JOIN meshnode_log INDEXED BY meshnode_log_clock"
+            " ON site_no = no AND physical = column2 AND logical = column3 AND id_prefix = column4",
+            parameters,
+        )
+        yield from (position for (position,) in found.fetchall())
 
 
 def origin_of(tx: Tx, position: int) -> tuple[int, int, Hlc] | None:

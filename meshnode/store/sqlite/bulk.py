@@ -1,13 +1,13 @@
-"""Insert many rows with one statement.
+"""Insert or look up many rows with one statement.
 
 `executemany` releases and reacquires the GIL for every row; a multi-row VALUES list does so once. Only a few list
-lengths are used, so prepared statements are reused. Use this for appends only: SQLite journals every page that a
+lengths are used, so prepared statements are reused. Use `insert` for appends only: SQLite journals every page that a
 multi-row statement touches, which makes scattered inserts slower.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -20,9 +20,16 @@ _SMALL_BYTES: Final = 16 * KIB  # larger rows go one by one, since a cached stat
 
 def insert(tx: Tx, into: str, rows: Sequence[Sequence[Any]]) -> None:
     """Insert rows in order. `into` is the statement up to VALUES, and each row must end with its blob."""
+    counts = _ROWS if all(len(row[-1]) <= _SMALL_BYTES for row in rows) else (1,)
+    for values, parameters in values_lists(rows, counts):
+        tx.execute(f"{into} {values}", parameters)
+
+
+def values_lists(rows: Sequence[Sequence[Any]], counts: Sequence[int] = _ROWS) -> Iterator[tuple[str, Sequence[Any]]]:
+    """Yield VALUES clauses with their parameters, which together hold the rows in order."""
     start = 0
-    for count in _ROWS if all(len(row[-1]) <= _SMALL_BYTES for row in rows) else (1,):
+    for count in counts:
         while len(rows) - start >= count:
             values = ", ".join([f"({'?, ' * (len(rows[0]) - 1)}?)"] * count)
-            tx.execute(f"{into} VALUES {values}", tuple(chain.from_iterable(rows[start : start + count])))
+            yield f"VALUES {values}", tuple(chain.from_iterable(rows[start : start + count]))
             start += count
