@@ -10,7 +10,7 @@ from typing import Final
 
 from meshnode.errors import MalformedError, NoRoomError, TransportError
 from meshnode.features.blobs import parts
-from meshnode.features.blobs.chunk_writes import write_chunk
+from meshnode.features.blobs.chunk_writes import write_part_untrusted
 from meshnode.features.blobs.streams import Requester
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, PARTS_PER_REQUEST
@@ -37,6 +37,7 @@ class BlobFetcher:
         self._distrusted: dict[Blob, float] = {}  # until this time of the event loop
         self._planned = (0, 0.0)  # the store's `blob_changes` and the time when the round began
         self._stored_any = False
+        self._writing = asyncio.Lock()  # one job at a time in the writer's queue, so that a row waits for only one
 
     async def round(self) -> bool:
         """Download what the peer has. Return whether any blobs were wanted."""
@@ -65,15 +66,8 @@ class BlobFetcher:
 
     async def _download(self, blob: Blob) -> None:
         self._claimed.add(blob)
-        storing: deque[asyncio.Future[None]] = deque()
         try:
-            missing = await self._storage.transact(partial(parts.missing_parts, blob=blob), self._peer)
-            for start in range(0, len(missing), PARTS_PER_REQUEST):
-                if start and self._is_outdated():
-                    break
-                await self._receive(blob, missing[start : start + PARTS_PER_REQUEST], storing)
-            while storing:
-                await storing.popleft()
+            await self._transfer(blob)
         except (NoRoomError, MalformedError) as error:
             self._requester.reset()
             if isinstance(error, MalformedError):
@@ -82,6 +76,20 @@ class BlobFetcher:
             await self._storage.transact(partial(parts.record_failure, self._peer, blob, error), self._peer)
         finally:
             self._claimed.discard(blob)
+
+    async def _transfer(self, blob: Blob) -> None:
+        missing = await self._storage.transact(partial(parts.missing_parts, blob=blob), self._peer)
+        storing: deque[asyncio.Future[None]] = deque()
+        try:
+            for start in range(0, len(missing), PARTS_PER_REQUEST):
+                if start and self._is_outdated():
+                    break
+                await self._receive(blob, missing[start : start + PARTS_PER_REQUEST], storing)
+            await asyncio.gather(*storing)
+        except TransportError:
+            await asyncio.gather(*storing)  # keeps what has arrived
+            raise
+        finally:
             await cancel_and_wait(*storing)
 
     async def _receive(self, blob: Blob, numbers: Sequence[int], storing: deque[asyncio.Future[None]]) -> None:
@@ -93,6 +101,9 @@ class BlobFetcher:
                 raise TransportError("the peer no longer serves the blob")
             if len(storing) == UNSTORED_PARTS:
                 await storing.popleft()
-            job = partial(parts.store_part_untrusted, self._peer, blob, part, data)
-            storing.append(write_chunk(self._storage, job, len(data)))
+            storing.append(asyncio.ensure_future(self._store(blob, part, data)))
         self._stored_any = True
+
+    async def _store(self, blob: Blob, part: int, data: bytes) -> None:
+        async with self._writing:
+            await write_part_untrusted(self._storage, self._peer, blob, part, data)

@@ -48,6 +48,12 @@ def missing_parts(context: Context, tx: Tx, blob: Blob) -> list[int]:
     return [DIGESTS, *chunks]
 
 
+def may_complete(tx: Tx, *, blob: Blob, part: int) -> bool:
+    """Return whether storing a part could complete its blob. Digests can, if only they were damaged."""
+    stored = content.find(tx, blob)
+    return part == DIGESTS or (stored is not None and stored.missing == 1)
+
+
 def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, context: Context, tx: Tx) -> None:
     """Store a part, unless the blob is complete or gone. Raises MalformedError if it does not match the address."""
     stored = content.find(tx, blob)

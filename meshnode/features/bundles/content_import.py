@@ -8,7 +8,7 @@ from functools import partial
 from meshnode.engine.apply import content_retry
 from meshnode.errors import MalformedError, NoRoomError, ProtocolError
 from meshnode.features.blobs import parts
-from meshnode.features.blobs.chunk_writes import write_chunk
+from meshnode.features.blobs.chunk_writes import write_part_untrusted
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles import content
 from meshnode.features.bundles.importer import BundleImporter
@@ -56,4 +56,4 @@ class ContentImport:
             numbers = await self._storage.transact(partial(parts.missing_parts, blob=part.blob), self._peer)
             self._missing = {(part.blob, number) for number in numbers}
         if (part.blob, part.number) in self._missing:
-            await write_chunk(self._storage, partial(parts.store_part_untrusted, self._peer, *part), len(part.data))
+            await write_part_untrusted(self._storage, self._peer, *part)

@@ -263,6 +263,15 @@ class Database:
         """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
         self._connection.execute("PRAGMA synchronous = NORMAL")
 
+    @contextmanager
+    def unsynced(self) -> Iterator[None]:
+        """Commit without fsync inside the block. A power cut may undo such commits until a normal one follows."""
+        self.commit_early()
+        try:
+            yield
+        finally:
+            self._connection.execute("PRAGMA synchronous = FULL")
+
     def overwrite_deleted(self) -> None:
         """Make later deletes overwrite the freed space."""
         self._connection.execute("PRAGMA secure_delete = ON").fetchall()
