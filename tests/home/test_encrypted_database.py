@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -137,6 +138,40 @@ def test_sqlite_temporary_data_stays_in_memory(tmp_path: Path) -> None:
     with closing(Database(tmp_path / "p.db", sqlite=sqlite3)) as database:
         database._connection.execute("PRAGMA temp_store = FILE")
         assert spilled(database._connection), "nothing of this needed a temporary file"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_rewrite_goes_through_an_encrypted_temporary_file_instead_of_memory(tmp_path: Path) -> None:
+    before, copies = temporary_files(), []
+
+    def look() -> int:
+        for link in Path("/proc/self/fd").iterdir():
+            with suppress(OSError):
+                if (name := str(link.readlink())).endswith(" (deleted)") and name not in before:
+                    copies.append(link.read_bytes())
+        return 0
+
+    with closing(Database(tmp_path / "e.db", sqlite=sqlcipher, key=bytes(32))) as database:
+        connection = database._connection
+        connection.execute("PRAGMA cache_size = 10")
+        connection.execute("CREATE TABLE much (a)")
+        connection.executemany("INSERT INTO much VALUES (?)", [(f"{n} in plain sight " * 2000,) for n in range(20)])
+        connection.execute("CREATE INDEX sorted ON much (a)")
+        connection.set_progress_handler(look, 20)
+        database.rewrite()
+        assert max(map(len, copies), default=0) > 500_000
+        assert not any(b"in plain sight" in each for each in copies)
+        assert connection.execute("PRAGMA temp_store").fetchone() == (2,)  # in memory again
+
+
+def test_a_rewrite_keeps_temporary_tables_and_waits_for_them_if_it_is_large(tmp_path: Path, monkeypatch: Any) -> None:
+    with closing(Database(tmp_path / "e.db", sqlite=sqlcipher, key=bytes(32))) as database:
+        database._connection.execute("CREATE TEMP TABLE work AS SELECT 1")
+        database.rewrite()
+        monkeypatch.setattr("meshnode.store.sqlite.connection.MEMORY_COPY_BYTES", 0)
+        with pytest.raises(StoreError, match="during a catch-up"):
+            database.rewrite()
+        assert database._connection.execute("SELECT * FROM work").fetchall() == [(1,)]
 
 
 @pytest.mark.slow

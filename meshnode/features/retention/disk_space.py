@@ -15,7 +15,6 @@ from meshnode.features.retention.vacuum import vacuum
 from meshnode.limits import MIB
 
 MIN_GAIN: Final = 0.05  # of the database; less does not justify blocking writers for a rewrite
-MAX_ENCRYPTED_BYTES: Final = 1024 * MIB  # an encrypted database is rewritten in memory
 READER_WAIT_MS: Final = 2000
 
 
@@ -29,7 +28,6 @@ def shrink(
     tables: Sequence[tuple[str, str]],
     removed_bytes: int,
     *,
-    encrypted: bool,
     min_gain: float = MIN_GAIN,
 ) -> list[str]:
     """Trim the change feed, rewrite the file if that is worthwhile, and truncate the WAL.
@@ -44,7 +42,7 @@ def shrink(
             total, free = space_queries.usage(tx)
         context.db.empty_wal(READER_WAIT_MS)  # first, because a rewrite under a long reader would only grow the WAL
         if max(free, removed_bytes) >= total * min_gain:
-            _require_room(context.db.path, total - free, encrypted=encrypted)
+            _require_room(context.db.path, total - free)
             vacuum(context.db, context.transact)
             context.db.empty_wal(READER_WAIT_MS)
     except BusyError:
@@ -58,9 +56,7 @@ def shrink(
     return [f"the freed space will be reused, but the database file did not shrink: {reason}"]
 
 
-def _require_room(database: Path, used_bytes: int, *, encrypted: bool) -> None:
-    if encrypted and used_bytes > MAX_ENCRYPTED_BYTES:
-        raise StoreError(f"an encrypted database is rewritten in memory, only up to {MAX_ENCRYPTED_BYTES // MIB} MiB")
+def _require_room(database: Path, used_bytes: int) -> None:
     needed = 2 * used_bytes  # a temporary copy, and the WAL
     if shutil.disk_usage(database.parent).free < needed:
         raise StoreError(f"that needs {needed // MIB + 1} MiB of free disk space; make room and run the command again")

@@ -68,9 +68,8 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
         removed += sweep.bytes
     if removed:
         await maintenance.collect_blobs(storage)
-        encrypted = storage.file.key is not None
         for warning in await storage.write(
-            lambda engine: disk_space.shrink(engine.context, names, removed, encrypted=encrypted, min_gain=MIN_GAIN)
+            lambda engine: disk_space.shrink(engine.context, names, removed, min_gain=MIN_GAIN)
         ):
             maintenance.log_deferred("shrinking the database", warning)
     await storage.transact(lambda _context, tx: _save_pass(tx, days, now_ms))

@@ -146,10 +146,8 @@ async def _shrink(
     storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
 ) -> RetentionReport:
     await collect_blobs(storage)
-    removed, encrypted = sum(each.bytes for each in sweeps), storage.file.key is not None
-    warnings = await storage.write(
-        lambda engine: disk_space.shrink(engine.context, names, removed, encrypted=encrypted)
-    )
+    removed = sum(each.bytes for each in sweeps)
+    warnings = await storage.write(lambda engine: disk_space.shrink(engine.context, names, removed))
     size = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
     return RetentionReport(
         tables=[table_text(*each) for each in names],

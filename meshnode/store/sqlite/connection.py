@@ -1,27 +1,30 @@
 """Open, copy and encrypt database files.
 
 Encrypted files use SQLCipher, which protects each database, WAL and journal page with AES-256 and a MAC. Their
-temporary data (sorts, savepoints, VACUUM) stays in memory.
+temporary data (sorts, savepoints) stays in memory.
 """
 
 from __future__ import annotations
 
 import weakref
 from collections import Counter
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from functools import lru_cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
+from meshnode.limits import MIB
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.sqlite_uri import sqlite_uri
 
 KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
 UPGRADE_SQLITE: Final = "use a newer Python build, such as one from python.org, uv or conda-forge"
+MEMORY_COPY_BYTES: Final = 256 * MIB
+_SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
 _DEFERRED_CHECKPOINT_PAGES: Final = 16_000
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
@@ -78,6 +81,26 @@ def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) 
         connection.close()
         raise
     return flush_fully(connection)
+
+
+@contextmanager
+def vacuum_on_disk(connection: Any) -> Iterator[None]:
+    """Let VACUUM build its copy of an encrypted database in a temporary file, which SQLCipher encrypts too.
+
+    The setting drops temporary tables. While other work has some, a small database is copied in memory instead, and a
+    large one raises the connection's OperationalError.
+    """
+    if connection.execute("SELECT 1 FROM temp.sqlite_master").fetchall():
+        pages, free, size = (int(connection.execute(f"PRAGMA {name}").fetchone()[0]) for name in _SIZE_PRAGMAS)
+        if (pages - free) * size > MEMORY_COPY_BYTES:
+            raise connection.OperationalError("a large encrypted database cannot be rewritten during a catch-up")
+        yield
+        return
+    connection.execute("PRAGMA temp_store = FILE")
+    try:
+        yield
+    finally:
+        connection.execute("PRAGMA temp_store = MEMORY")
 
 
 def version_problem(version: tuple[int, ...]) -> str:

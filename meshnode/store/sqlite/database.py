@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Protocol
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error
+from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error, vacuum_on_disk
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
@@ -286,7 +286,8 @@ class Database:
         self._check_files()
         try:
             self._fault("VACUUM")
-            self._connection.execute("VACUUM")
+            with nullcontext() if self._key is None else vacuum_on_disk(self._connection):
+                self._connection.execute("VACUUM")
         except self.sqlite.Error as error:
             raise StoreError(
                 f"the deleted data is gone from the tables, but not yet from the file {self.path}: {error}; the "
