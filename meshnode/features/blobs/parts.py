@@ -44,8 +44,13 @@ def missing_parts(context: Context, tx: Tx, blob: Blob) -> list[int]:
     chunks = [number + 1 for number in content.missing_chunks(tx, stored)]
     if content.digests(tx, stored) is not None:
         return chunks
-    settings.check_quota(tx, blob.size)
+    _check_quota(tx, stored)
     return [DIGESTS, *chunks]
+
+
+def _check_quota(tx: Tx, stored: StoredBlob) -> None:
+    if not content.listed_digests(tx, stored.no):  # otherwise it counts as used already
+        settings.check_quota(tx, stored.blob.size)
 
 
 def may_complete(tx: Tx, *, blob: Blob, part: int) -> bool:
@@ -55,14 +60,19 @@ def may_complete(tx: Tx, *, blob: Blob, part: int) -> bool:
 
 
 def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, context: Context, tx: Tx) -> None:
-    """Store a part, unless the blob is complete or gone. Raises MalformedError if it does not match the address."""
+    """Store a part, unless the blob is complete or gone.
+
+    Raises MalformedError if it does not match the address, and NoRoomError if other writes have taken its room.
+    """
     stored = content.find(tx, blob)
     if stored is None or not stored.missing:
         return
+    check_disk(context, len(data))
     if part == DIGESTS:
         digests = [data[at : at + DIGEST_BYTES] for at in range(0, len(data), DIGEST_BYTES)]
         valid = len(data) == blob.chunks * DIGEST_BYTES and Blob.of_digests(digests, blob.size) == blob
         if valid:
+            _check_quota(tx, stored)
             content.put_digests(tx, stored, digests)
     else:
         valid = len(data) == blob.chunk_size(part - 1) and content.put_chunk(tx, stored, part - 1, data)

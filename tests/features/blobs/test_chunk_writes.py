@@ -1,9 +1,15 @@
 """When chunks reach the disk, and how they share the writer with rows."""
 
-from support.blobs import Note, data, notes
+import pytest
+from support.blobs import Note, chunks, data, eventually, notes
 
+from meshnode import NoRoomError
+from meshnode.codec.digest import blake3_256
 from meshnode.features.blobs import parts
+from meshnode.features.blobs.chunk_writes import write_part_untrusted
 from meshnode.limits import MIB
+from meshnode.model.blobs import LargeValue, split_chunks
+from meshnode.store.blobs import content
 from meshnode.testing import LocalMesh
 
 NORMAL, FULL = 1, 2
@@ -12,10 +18,10 @@ NORMAL, FULL = 1, 2
 async def test_only_the_commit_that_completes_a_download_waits_for_the_disk(monkeypatch):
     store, levels, wal_sizes = parts.store_part_untrusted, [], []
 
-    def observed(peer, blob, part, content, context, tx):
+    def observed(peer, blob, part, chunk, context, tx):
         levels.append(tx.execute("PRAGMA synchronous").fetchone()[0])
         wal_sizes.append(context.db.path.with_name(f"{context.db.path.name}-wal").stat().st_size)
-        store(peer, blob, part, content, context, tx)
+        store(peer, blob, part, chunk, context, tx)
 
     monkeypatch.setattr(parts, "store_part_untrusted", observed)
     async with LocalMesh() as mesh:
@@ -27,3 +33,35 @@ async def test_only_the_commit_that_completes_a_download_waits_for_the_disk(monk
         assert wal_sizes[-1] - wal_sizes[0] < 4 * MIB
         for node in mesh:
             assert await node.storage.transact(lambda _, tx: tx.execute("PRAGMA synchronous").fetchone()) == (FULL,)
+
+
+async def test_a_download_stops_when_the_disk_fills_up_meanwhile(monkeypatch):
+    store = parts.store_part_untrusted
+
+    def fill_disk(peer, blob, part, chunk, context, tx):
+        store(peer, blob, part, chunk, context, tx)
+        if part == 1:
+            monkeypatch.setattr(parts, "FREE_DISK_BYTES", 2**60)
+
+    async def stopped():
+        blobs = (await b.status()).blobs
+        return blobs.problem or blobs.stored
+
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        ours, _ = await notes(a, b)
+        monkeypatch.setattr(parts, "store_part_untrusted", fill_disk)
+        await ours.upsert(Note("1", data=data(1)))
+        await eventually(stopped)
+        assert await chunks(b) == 1
+
+
+async def test_two_downloads_that_start_together_stay_within_the_quota():
+    async with LocalMesh("a", blob_quota_mib=2) as mesh:
+        (a,) = mesh
+        blobs = {LargeValue.of(each).blob: b"".join(map(blake3_256, split_chunks(each))) for each in map(data, (1, 2))}
+        await a.storage.transact(lambda _, tx: [content.expect(tx, blob) for blob in blobs])
+        first, second = (write_part_untrusted(a.storage, bytes(16), blob, 0, blobs[blob]) for blob in blobs)
+        await first
+        with pytest.raises(NoRoomError, match="quota"):
+            await second
