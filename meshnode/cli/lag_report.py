@@ -23,7 +23,7 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
     for peer in peers:
         age = "" if peer.linked or peer.told_ms is None else f" (as of {ago(peer.told_ms)})"
         if peer.via and peer.reported_ms is not None:
-            state = "not in sync" if peer.behind or peer.ahead else "up to date"
+            state = "not in sync" if peer.behind or peer.ahead or peer.blobs_behind else "up to date"
             yield f"{_label(peer)}: {state}, reported through {printable(peer.via)} {ago(peer.reported_ms)}"
         if peer.groups_behind:
             largest = _largest_gap(peer, "behind", "no progress reported")
@@ -33,6 +33,9 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
                 missing = _largest_gap(peer, "behind", "no progress reported; the table may be missing there")
                 groups = f"{_groups(peer.groups_behind)}{missing}{age}"
                 yield f"{_label(peer)}: received all events but has not confirmed applying {groups}"
+        if peer.blobs_behind:
+            what = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
+            yield f"{_label(peer)}: {peer.blobs_behind:,} {what} not confirmed"
         if peer.groups_ahead:
             largest = _largest_gap(peer, "ahead", "nothing applied here")
             yield f"{_label(peer)}: {_groups(peer.groups_ahead)} ahead of this node{largest}{age}"

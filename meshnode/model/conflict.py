@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.model.blobs import LargeValue
+from meshnode.model.blobs import LargeValue, reference_in
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 
@@ -77,6 +77,11 @@ def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, o
     """Return the conflict's id, which is the same on both authors' nodes."""
     pair = sorted((one[EVENT_ID_OF_RANK], other[EVENT_ID_OF_RANK]))
     return blake3_256(cbor.encode([schema, table, key_bytes, column, *pair]))[:ID_BYTES]
+
+
+def has_reference(value: WrittenValue) -> bool:
+    """Return whether a value is, or contains, a large value or an attachment."""
+    return any(map(reference_in, value.values() if isinstance(value, dict) else [value]))
 
 
 def same_value(one: Any, other: Any) -> bool:

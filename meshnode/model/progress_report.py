@@ -36,7 +36,7 @@ class GroupProgress(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     held: bool = False  # the member has no such table yet
 
 
-class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The content of a report. A group or record that it omits counts as missing."""
 
     groups: Annotated[tuple[GroupProgress, ...], msgspec.Meta(max_length=REPORT_GROUPS)]
@@ -44,6 +44,7 @@ class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     scope: tuple[str, ...]
     days: dict[_Id, _Count]  # tables that replicate only this many days back; 0: not at all
     thinned: bool  # events may have been removed or skipped on purpose
+    blobs: _Count = 0  # blobs that the member is still waiting for
 
 
 class Version(NamedTuple):

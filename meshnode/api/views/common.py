@@ -148,6 +148,7 @@ class BlobsView(View, frozen=True, kw_only=True):
     missing_bytes: int = 0
     waiting_rows: int = 0  # rows that show an earlier version until a large value arrives
     problem: str = ""  # why a download is not progressing
+    on_demand: int = 0  # attachments that stay on other devices until they are read, and are not relayed meanwhile
 
 
 class CatchUpView(View, frozen=True, kw_only=True):

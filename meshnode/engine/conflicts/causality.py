@@ -41,7 +41,7 @@ class Concurrency:
         self._positions: dict[Rank, int | None] = {}
         self._sent: dict[tuple[int, str], tuple[int, frozenset[int]]] | None = None
         self._bundled_to = 0
-        self._without_blobs: dict[bytes, bool] = {}
+        self._blobs_since: dict[bytes, int | None] = {}
 
     def relation(self, entry: TableEntry, ours: Rank, theirs: Rank) -> Relation | None:
         """Return the causal relation of two events, or None if either may have been received before."""
@@ -75,14 +75,20 @@ class Concurrency:
         )
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 
-    def ignores_blobs_of(self, ours: Rank, theirs: Rank) -> bool:
-        """Return whether our event refers to blobs and their author's release ignores such cells (profile §24)."""
+    def may_ignore_blobs(self, theirs: Rank) -> bool:
+        """Return whether an event may come from a release that ignores references, whatever it acked (profile §24)."""
+        if not self._has_blobs:
+            return False
         site = theirs[SITE_OF_RANK]
-        if site not in self._without_blobs:
-            number = self._context.sites.find(self._tx, site) if references.exist(self._tx) else None
-            self._without_blobs[site] = number is not None and holders.is_unsupported(self._tx, number)
-        position = self.position(ours) if self._without_blobs[site] else None
-        return position is not None and bool(references.at(self._tx, position))
+        if site not in self._blobs_since:
+            number = self._context.sites.find(self._tx, site)
+            self._blobs_since[site] = None if number is None else holders.supported_since(self._tx, number)
+        since = self._blobs_since[site]
+        return not since or hlc_of_rank(theirs).physical <= since
+
+    @cached_property
+    def _has_blobs(self) -> bool:
+        return references.exist(self._tx)
 
     @cached_property
     def lacks_history(self) -> bool:

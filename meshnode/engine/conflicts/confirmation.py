@@ -11,7 +11,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import AckRange
-from meshnode.model.conflict import Relation, Status
+from meshnode.model.conflict import Relation, Status, has_reference
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx
@@ -34,7 +34,8 @@ def _settle(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
     for each in found:
         entry = context.tables.numbered(tx, each.table_no)
         relation = evidence.later(entry, each.ours.rank, each.position, each.theirs.rank)
-        if relation is Relation.SEQUENTIAL:
+        unseen = evidence.may_ignore_blobs(each.theirs.rank) and (not each.ours.kept or has_reference(each.ours.value))
+        if relation is Relation.SEQUENTIAL and not unseen:  # the ledger does not keep a large value
             conflict_store.end(tx, each, Status.WITHDRAWN, SEQUENTIAL)
         elif relation is Relation.CONCURRENT:
             conflict_store.mark_certain(tx, each.id)

@@ -107,6 +107,15 @@ def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1")
 
 
+def keys_needing_blobs(tx: Queryable, table_no: int) -> set[bytes]:
+    """Return the keys of a table's rows that have blobs, and an open conflict whose values only the log has."""
+    sql = (
+        "SELECT key FROM meshnode_conflicts JOIN meshnode_blob_refs USING (table_no, key)"
+        " WHERE table_no = ? AND watched = 1 AND status = 'open' AND (our_value IS NULL OR their_value IS NULL)"
+    )
+    return {key for (key,) in tx.execute(sql, (table_no,))}
+
+
 def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:
     """Return the unconfirmed conflicts between a site and our events in a range of log positions."""
     return _select(

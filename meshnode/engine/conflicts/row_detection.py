@@ -7,7 +7,7 @@
 - An event whose author had seen both sides closes the conflict. This includes every local write.
 - An event that arrives after the write that replaced it is history, and does not conflict.
 - Equal values do not conflict. The pair is still stored, because the other author's next write may differ.
-- A release without blobs never shows a large value or an attachment, so its write to that column may conflict.
+- A release without blobs never shows a large value or an attachment, so overwriting or deleting one may conflict.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.blobs import reference_in
-from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value
+from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, has_reference, same_value
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
@@ -134,18 +133,21 @@ class RowConflicts:
     def _compare_rows(self, won: Rank, own: Mapping[str, Rank], theirs: Side) -> None:
         """Detect a conflict between a write and a delete, unless our events are no longer in the log."""
         relation, position = self._relation(won, theirs.rank)
-        values = lookup_values(self._tx, self._context.sites, own) if relation is not None else {}
+        blind = self._evidence.may_ignore_blobs(theirs.rank)
+        values = lookup_values(self._tx, self._context.sites, own) if relation is not None or blind else {}
+        if relation is None and has_reference(values):
+            relation, position = Relation.UNKNOWN, self._evidence.position(won)
         if relation is not None and position is not None and len(values) == len(own):
             ours = Side(won, None if theirs.is_write else values)
             self._record_unless_history(DetectedConflict(None, ours, position, theirs, relation))
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
         relations = {won: self._relation(won, rank) for won in set(ours.values())}
-        unseen = {won for won in relations if self._evidence.ignores_blobs_of(won, rank)}
-        candidates = {name: won for name, won in ours.items() if None not in relations[won] or won in unseen}
+        blind = self._evidence.may_ignore_blobs(rank)
+        candidates = {name: won for name, won in ours.items() if None not in relations[won] or blind}
         for name, value in lookup_values(self._tx, self._context.sites, candidates).items():
             relation, position = relations[candidates[name]]
-            if relation is None and reference_in(value) is not None:
+            if relation is None and has_reference(value):
                 relation, position = Relation.UNKNOWN, self._evidence.position(candidates[name])
             if relation is not None and position is not None:
                 mine, theirs = Side(candidates[name], value), Side(rank, columns[name])
@@ -195,7 +197,7 @@ class RowConflicts:
         if site == pair.theirs.site and rank <= pair.theirs.rank:
             return
         relation = self._evidence.relation(self._entry, pair.ours.rank, rank)
-        if reference_in(pair.ours.value) is not None and self._evidence.ignores_blobs_of(pair.ours.rank, rank):
+        if self._evidence.may_ignore_blobs(rank) and has_reference(pair.ours.value):
             relation = Relation.UNKNOWN if relation is Relation.SEQUENTIAL else relation
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):

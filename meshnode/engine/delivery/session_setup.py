@@ -74,8 +74,9 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     """Store an accepted hello. Call this before staging frames for its connection."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
-    holders.set_supported(tx, context.sites.number(tx, hello.site), supported=FEATURE_BLOBS in hello.features)
-    if FEATURE_BLOBS in hello.features:
+    has_blobs = FEATURE_BLOBS in hello.features
+    holders.set_supported(tx, context.sites.number(tx, hello.site), hello.hlc.physical, supported=has_blobs)
+    if has_blobs:
         notices.end(tx, "blob-unsupported", hello.site)
     if FEATURE_SCHEMA not in hello.features:
         gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)

@@ -8,8 +8,8 @@ from meshnode.features.blobs.outgoing import Outgoing, unconfirmed
 from meshnode.features.blobs.streams import Requester
 from meshnode.limits import BLOBS_PER_QUESTION
 from meshnode.runtime.storage import Storage, wall_ms
-from meshnode.store.blobs import holders, references
-from meshnode.store.delivery import outbound_stream, resend_queue
+from meshnode.store.blobs import holders
+from meshnode.store.delivery import backfills, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -20,15 +20,14 @@ from meshnode.wire.stream_state import PATH
 
 async def confirm_blobs(storage: Storage, peer: bytes, offered: PeerFilter, requester: Requester) -> bool:
     """Ask about the blobs that the peer has not confirmed. Return whether any remain."""
-    newest = storage.engine.context.next_position - 1
     asked, remaining = await storage.read(lambda tx: _delivered(tx, peer, offered))
+    done: set[Outgoing] = set()
     for start in range(0, len(asked), BLOBS_PER_QUESTION):
         page = asked[start : start + BLOBS_PER_QUESTION]
         answers = await requester.ask([each.stored.blob for each in page])
-        done = [each for each, holding in zip(page, answers, strict=True) if Holding.NEEDS not in holding]
-        if done:
-            await storage.transact(lambda context, tx: _record(context, tx, peer, done, newest), peer)  # noqa: B023
-        remaining -= len(done)
+        done.update(each for each, holding in zip(page, answers, strict=True) if Holding.NEEDS not in holding)
+    if done:
+        remaining -= await storage.transact(lambda context, tx: _record(context, tx, peer, offered, done), peer)
     return remaining > 0
 
 
@@ -40,7 +39,7 @@ def _delivered(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing]
     stream = Stream(peer, SiteNumbers().find(tx, peer) or -1, PATH)
     blobs = unconfirmed(tx, stream.no, offered, wall_ms())
     outbound = outbound_stream.read_outbound(tx, stream) if blobs else None
-    if outbound is None:
+    if outbound is None or backfills.any_pending(tx, stream):
         return [], len(blobs)
     staged = outbound_stream.read_staged(tx, stream, outbound)
     in_flight = {position for frame in staged for position in frame.items.positions}
@@ -55,7 +54,8 @@ def _delivered(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing]
     ], len(blobs)
 
 
-def _record(context: Context, tx: Tx, peer: bytes, done: list[Outgoing], newest: int) -> None:
-    """Record the answers, except for blobs that a newer event has referred to since the question."""
-    unchanged = (each for each in done if not references.any_after(tx, each.stored.no, newest))
+def _record(context: Context, tx: Tx, peer: bytes, offered: PeerFilter, done: set[Outgoing]) -> int:
+    """Record and count the answers, except for blobs with an event that has become due since the question."""
+    unchanged = done.intersection(_delivered(tx, peer, offered)[0])
     holders.add(tx, context.sites.number(tx, peer), (each.stored.no for each in unchanged))
+    return len(unchanged)

@@ -65,7 +65,9 @@ def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -
 
 def count_unconfirmed(tx: Tx, site: bytes, offered: PeerFilter, now_ms: int) -> int:
     """Count the blobs that a peer has yet to confirm. A release without blobs never will, so it has none."""
-    site_no = SiteNumbers().find(tx, site) if references.exist(tx) else None
-    if site_no is None or not holders.is_supported(tx, site_no):
+    if not references.exist(tx):
+        return 0
+    site_no = SiteNumbers().find(tx, site)
+    if site_no is not None and holders.supported_since(tx, site_no) == 0:
         return 0
     return len(unconfirmed(tx, site_no, offered, now_ms))

@@ -16,20 +16,21 @@ from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import row_states
 from meshnode.store.tables.value_lookup import lookup_values
 
-UNAVAILABLE: Final = "no connected member has the content"
+UNAVAILABLE: Final = "no connected member has the content, and members that download on demand do not relay it"
 
 
-def wanted_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
+def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool = False) -> list[StoredBlob]:
     """Return the blobs to download: first those that rows wait for, then those requested, then the newest.
 
     Replaced values are included, so that history and reverts work on every device. `only` selects blobs by number.
+    `on_demand` adds the attachments that nobody has requested.
     """
     if tx.execute("SELECT 1 FROM meshnode_blobs WHERE missing LIMIT 1").fetchone() is None:
         return []
     policy, chosen = policies.read(tx), settings.read(tx)
     known = TableNumbers().known(tx)
     tables = [each for each in known if policy.days(each.table_class) and policy.scope.contains(each.schema, each.name)]
-    eager = [each for each in tables if not chosen.is_on_demand(each.schema, each.name)]
+    eager = [each for each in tables if on_demand or not chosen.is_on_demand(each.schema, each.name)]
     found = tx.execute(
         "SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE missing"  # noqa: S608  # only numbers
         + ("" if only is None else f" AND no IN ({_listed(only)})")
@@ -58,6 +59,7 @@ def blobs_view(tx: Tx) -> BlobsView:
         missing_bytes=sum(each.missing_bytes for each in needed),
         waiting_rows=waiting_rows.count(tx),
         problem=_problem(needed),
+        on_demand=len(wanted_blobs(tx, on_demand=True)) - len(wanted_blobs(tx)),
     )
 
 
@@ -66,12 +68,18 @@ def unfinished_reason(tx: Tx) -> str:
     if needed := needed_blobs(tx):
         size, problem = pluralize(sum(each.missing_bytes for each in needed), "byte"), _problem(needed)
         return f"{size} of large values or attachments have not arrived{f' ({problem})' if problem else ''}"
-    due = waiting_rows.any_due(tx) or _withheld_rows_due(tx)
-    return "some large values are not in their rows yet" if due else ""
+    return "some large values are not in their rows yet" if _rows_due(tx) else ""
 
 
-def _withheld_rows_due(tx: Tx) -> bool:
-    """Return whether the content has arrived for a row that a rebuild withheld."""
+def count_awaited(tx: Tx) -> int:
+    """Count the needed blobs. The result is at least 1 until the rows show their content."""
+    return len(needed_blobs(tx)) or int(references.exist(tx) and _rows_due(tx))
+
+
+def _rows_due(tx: Tx) -> bool:
+    """Return whether the content has arrived for a row that waits, or that a rebuild withheld."""
+    if waiting_rows.any_due(tx):
+        return True
     for table_no in (each.no for each in TableNumbers().known(tx) if each.registered and each.no is not None):
         for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1):
             state = row_states.get(tx, table_no, key)

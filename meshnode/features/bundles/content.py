@@ -101,5 +101,5 @@ def finish_import(context: Context, tx: Tx, *, peer: bytes, wants: Sequence[Blob
     holders.add(tx, stream.no, (each.stored.no for each in sent if outbound and each.position <= outbound.cursor))
     holders.remove(tx, stream.no, [stored.no for blob in wants if (stored := content.find(tx, blob))])
     if wants:
-        holders.set_supported(tx, stream.no, supported=True)
+        holders.set_supported(tx, stream.no, context.clock.physical, supported=True)
     content.set_problem(tx, [each.blob for each in wanted_blobs(tx) if not each.problem], UNAVAILABLE)

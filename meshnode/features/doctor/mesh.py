@@ -115,7 +115,7 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
         return LinkFacts(False, members=tuple(others))
     found = await context.discovery()
     transports = {peer.short: transport_text(peer.transport) for peer in status.peers}
-    relays = {peer.short: peer.via for peer in status.peers if not peer.behind and not peer.ahead}
+    relays = {peer.short: peer.via for peer in status.peers if not (peer.behind or peer.ahead or peer.blobs_behind)}
     return LinkFacts(
         True,
         status.online,

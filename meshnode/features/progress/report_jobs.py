@@ -9,6 +9,7 @@ from math import inf
 from meshnode.codec import cose
 from meshnode.engine.core.context import Context
 from meshnode.errors import EnvelopeError, MalformedError
+from meshnode.features.blobs.wanted import count_awaited
 from meshnode.features.progress import log_checksums, report_store
 from meshnode.features.progress.holdings import read_holdings
 from meshnode.limits import COUNTER_MAX, REPORT_GROUPS, REPORT_RECORDS
@@ -87,4 +88,5 @@ def _own_report(tx: Tx, reported_tables: set[bytes]) -> Report:
         scope=holdings.scope.patterns,
         days=dict(limited[:REPORT_GROUPS]),
         thinned=holdings.thinned,
+        blobs=count_awaited(tx),
     )

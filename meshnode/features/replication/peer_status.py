@@ -162,8 +162,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         if member.cutoff is None:  # nothing is sent to a retired member
             offered = offered_to(tx, member.site, heard)
             wants = offered.scope.contains
-            if not mesh.relay_of(member.site):  # progress reports do not cover blobs, so the relay tracks them
-                blobs = count_unconfirmed(tx, member.site, offered, mesh.now_ms)
+            blobs = count_unconfirmed(tx, member.site, offered, mesh.now_ms)
             pending = backlog(tx, member.site, PATH, wants, mesh.now_ms, heard.links)
             groups = peer_groups(
                 mesh.applied,
@@ -212,6 +211,8 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
         return view
     lag = mesh.reports.lag(stored)
     ahead = lag.ahead
+    if not lag.behind:  # until it has the events, a member cannot know which blobs it needs
+        view = msgspec.structs.replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
     if not mesh.reports.overrides_acks(stored):
         ahead = max(ahead, _ahead(mesh, site, mesh.heard.get(site, PeerState())))
         if (lag.behind, ahead) >= (view.behind + view.unconfirmed, view.ahead):

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
@@ -131,6 +132,7 @@ class Sweep:
         entry = self._context.tables.numbered(tx, self._table_no)
         filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
         waiting = waiting_rows.keys(tx, self._table_no)
+        contested = conflict_store.keys_needing_blobs(tx, self._table_no)
         for place in places:
             data = event_log.read_at(tx, place.position)
             if place.row != self._place.row:
@@ -147,6 +149,8 @@ class Sweep:
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
             if key in waiting:
                 continue  # its newest events are not merged yet, so the row still shows older ones
+            if key in contested:
+                continue  # its events may hold the only copy of the value that lost
             if event.hlc.physical >= self._before_ms:
                 continue
             if key not in withheld:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from meshnode.limits import COUNTER_MAX
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-_SUPPORT: Final = "blob_peer_{}"  # meta key, per site number: whether the peer can receive blobs
+_SUPPORT: Final = "blob_peer_{}"  # meta key, per site number: see `supported_since`
 
 
 def add(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
@@ -28,16 +29,21 @@ def clear(tx: Tx, blob_no: int) -> None:
     tx.execute("DELETE FROM meshnode_blob_holders WHERE blob_no = ?", (blob_no,))
 
 
-def is_supported(tx: Tx, site_no: int) -> bool:
-    """Return whether a peer could receive blobs when it was last heard from."""
-    return bool(meta.read(tx, _SUPPORT.format(site_no)) == 1)
+def clear_peer(tx: Tx, site_no: int) -> None:
+    """Forget which blobs a peer has, so that it is asked again."""
+    tx.blobs_touched |= tx.execute("DELETE FROM meshnode_blob_holders WHERE site_no = ?", (site_no,)).rowcount > 0
 
 
-def is_unsupported(tx: Tx, site_no: int) -> bool:
-    """Return whether a peer's last hello lacked the feature. Neither function holds for an unknown peer."""
-    return bool(meta.read(tx, _SUPPORT.format(site_no)) == 0)
+def supported_since(tx: Tx, site_no: int) -> int | None:
+    """Return the time on a peer's clock after which its writes come from a release with blobs.
+
+    Return 0 if its last hello lacked the feature, and None if it has not been heard from.
+    """
+    found = meta.read(tx, _SUPPORT.format(site_no))
+    return found if type(found) is int else None
 
 
-def set_supported(tx: Tx, site_no: int, *, supported: bool) -> None:
-    """Record whether a peer can receive blobs."""
-    meta.write(tx, _SUPPORT.format(site_no), int(supported))
+def set_supported(tx: Tx, site_no: int, clock_ms: int, *, supported: bool) -> None:
+    """Record whether a peer can receive blobs. It has no event after `clock_ms` yet."""
+    since = supported_since(tx, site_no) or min(max(clock_ms, 1), COUNTER_MAX)
+    meta.write(tx, _SUPPORT.format(site_no), since if supported else 0)

@@ -53,12 +53,6 @@ def to_blob(tx: Tx, blob_no: int) -> list[Reference]:
     return [Reference(*row) for row in found]
 
 
-def any_after(tx: Tx, blob_no: int, position: int) -> bool:
-    """Return whether an event after this log position refers to a blob."""
-    sql = "SELECT 1 FROM meshnode_blob_refs WHERE blob_no = ? AND position > ? LIMIT 1"
-    return tx.execute(sql, (blob_no, position)).fetchone() is not None
-
-
 def rows(tx: Tx, blob_no: int) -> list[tuple[int, bytes]]:
     """Return the table number and key of each row whose events refer to a blob."""
     return list(tx.execute("SELECT DISTINCT table_no, key FROM meshnode_blob_refs WHERE blob_no = ?", (blob_no,)))

@@ -8,9 +8,11 @@ from typing import Final
 from meshnode.limits import ACK_RANGES
 from meshnode.model.ack_ranges import MERGED, SENT, AckRange, prune_ranges
 from meshnode.model.hlc import Hlc
+from meshnode.store.blobs import holders
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
+from meshnode.wire.stream_state import PATH
 
 _PRUNE_INTERVAL: Final = 16  # frames between checks of a stream's range count
 
@@ -41,6 +43,8 @@ def start_epoch(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
 
     Pass `forget` if the peer may have lost data that it acknowledged.
     """
+    if forget and stream.path == PATH:  # a bundle lists the blobs that its writer lacks
+        holders.clear_peer(tx, stream.no)
     before = _of_stream(tx, stream)
     kept = [] if forget else [each for each in before if each.kind != SENT]
     end = max([sent_to, *(each.last for each in before if each not in kept)])

@@ -66,13 +66,15 @@ def _print_file(file: AdoptedFileView) -> None:
 
 
 def _print_blobs(blobs: BlobsView) -> None:
-    if blobs.stored or blobs.missing:
+    if blobs.stored or blobs.missing or blobs.on_demand:
         quota = f" of a quota of {blobs.quota_bytes:,}" if blobs.quota_bytes else ""
         print(f"large values and attachments: {blobs.stored} stored, {pluralize(blobs.used_bytes, 'byte')}{quota}")
     if blobs.missing:
         rows = f", for which {pluralize(blobs.waiting_rows, 'row')} must wait" if blobs.waiting_rows else ""
         problem = f": {printable(blobs.problem)}" if blobs.problem else ""
         print(f"  {pluralize(blobs.missing_bytes, 'byte')} to download{rows}{problem}")
+    if blobs.on_demand:
+        print(f"  {pluralize(blobs.on_demand, 'attachment')} on demand: not downloaded, so not relayed to others")
 
 
 def _state(status: Status) -> str:

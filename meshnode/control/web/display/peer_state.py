@@ -24,7 +24,7 @@ def peer_state(peer: PeerView) -> State:
         return State("bad", "stalled")
     if not peer.linked:
         return State("idle", "offline")
-    if peer.behind or peer.ahead or peer.incoming:
+    if peer.behind or peer.ahead or peer.incoming or peer.blobs_behind:
         return State("warn", "syncing")
     if peer.groups_behind or peer.groups_ahead:
         return State("warn", "partly applied")
@@ -36,6 +36,8 @@ def lag_of(peer: PeerView) -> str:
     parts = []
     if peer.behind:
         parts.append(f"{count(peer.behind, 'event')} to send")
+    if peer.blobs_behind:
+        parts.append(f"{count(peer.blobs_behind, 'large value or attachment', 'large values or attachments')} to send")
     if peer.incoming:
         parts.append(f"{count(peer.incoming, 'event')} to receive")
     elif peer.ahead:

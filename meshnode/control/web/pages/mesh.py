@@ -61,7 +61,7 @@ def settled(status: Status) -> Status:
     """Clear the lag figures of a retired device, which no longer syncs."""
     if not status.retired:
         return status
-    even = {"behind": 0, "ahead": 0, "groups_behind": 0, "groups_ahead": 0}
+    even = {"behind": 0, "ahead": 0, "groups_behind": 0, "groups_ahead": 0, "blobs_behind": 0}
     peers = [msgspec.structs.replace(peer, **even) for peer in status.peers]
     return msgspec.structs.replace(status, peers=peers, lagging=[], catching_up=[])
 
@@ -82,6 +82,9 @@ def attention_of(status: Status) -> Iterator[Attention]:
     for warning in status.warnings:
         yield Attention("warn", warning)
     yield from _table_problems(status)
+    if (blobs := status.blobs).missing:
+        text = f"{count(blobs.missing_bytes, 'byte')} of large values or attachments to download"
+        yield Attention("warn", f"{text}: {blobs.problem}.") if blobs.problem else Attention("info", f"{text}.")
     if not status.online:
         yield Attention("warn", "This node was set offline." if status.enabled else "The mesh is disabled in Settings.")
     if status.discovery not in ("on", "off"):
