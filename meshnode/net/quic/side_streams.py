@@ -32,6 +32,7 @@ class QuicSideStream:
         self._wake = wake
         self._changed = ChangeNotifier()
         self._unread = bytearray()
+        self._unsent = memoryview(b"")  # the rest of the current write
         self._read_bytes = 0
         self._credited = 0  # bytes returned to the connection's window
         self._at_eof = False
@@ -56,17 +57,16 @@ class QuicSideStream:
         return data
 
     async def write(self, data: bytes) -> None:
-        sent = 0
-        while sent < len(data):
-            if self._write_error is not None:
-                raise self._write_error
-            room = _UNACKNOWLEDGED_BYTES - self._quic.unacknowledged(self._id)
-            if room <= 0:
-                await self._changed.listen().wait()
-                continue
-            self._stream.sender.write(data[sent : sent + room])
-            sent += room
+        self._unsent = memoryview(data)
+        try:
             self._wake()
+            self.refill()
+            while self._unsent:
+                if self._write_error is not None:
+                    raise self._write_error
+                await self._changed.listen().wait()
+        finally:
+            self._unsent = memoryview(b"")
 
     def write_eof(self) -> None:
         if self._write_error is None:
@@ -101,6 +101,8 @@ class QuicSideStream:
         return self._closed and self._stream.is_finished
 
     def handle_untrusted(self, event: StreamEvent) -> None:
+        if not self._unread or not isinstance(event, events.StreamDataReceived):  # otherwise nobody waits for it
+            self._changed.ring()
         match event:
             case events.StreamDataReceived() if not self._closed:
                 self._unread += event.data
@@ -113,8 +115,14 @@ class QuicSideStream:
         self._quic.receive_window.consume(received - self._credited)
         self._credited = received
 
-    def progressed(self) -> None:
-        self._changed.ring()
+    def refill(self) -> None:
+        """Fill the send buffer. Waking the writer for this would cost a second transmission for every ack."""
+        room = _UNACKNOWLEDGED_BYTES - self._quic.unacknowledged(self._id) if self._unsent else 0
+        if room > 0 and self._write_error is None:
+            self._stream.sender.write(self._unsent[:room])  # type: ignore[arg-type]  # it copies any buffer
+            self._unsent = self._unsent[room:]
+            if not self._unsent:
+                self._changed.ring()
 
     def ended(self, ending: CloseInfo) -> None:
         self._write_error = self._write_error or closed_error(ending)
@@ -157,10 +165,10 @@ class SideStreams:
         return opened
 
     def progressed(self) -> None:
-        """Wake waiting readers and writers, and free the slots of finished streams."""
+        """Refill the send buffers, and free the slots of finished streams."""
         self._changed.ring()
         for stream_id, stream in list(self._streams.items()):
-            stream.progressed()
+            stream.refill()
             if stream.finished:
                 del self._streams[stream_id]
                 if stream_id & 1 != self._own_parity:
