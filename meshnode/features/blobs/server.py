@@ -9,6 +9,7 @@ from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import ProtocolError, TransportError
 from meshnode.features.blobs import outgoing, parts, streams
 from meshnode.features.blobs.damage import discard_damaged
+from meshnode.features.blobs.pacing import Pacer
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
@@ -25,6 +26,7 @@ class BlobServer:
         self._storage = storage
         self._link = link
         self._offered = offered
+        self._pacer = Pacer()
 
     async def serve(self, stream: SideStream) -> None:
         """Answer requests until the stream ends."""
@@ -58,9 +60,12 @@ class BlobServer:
                 data = await reading
                 reading = next(reads, None)
                 self._storage.meter.blob_bytes_sent += len(data)
-                await streams.send(stream, data)
+                await streams.send(stream, data, self._pause_s)
         finally:
             await cancel_and_wait(reading)
+
+    def _pause_s(self) -> float:
+        return self._pacer.pause_s(self._storage.meter.now(), self._storage.local_job_at)
 
     async def _part(self, blob: Blob, part: int) -> bytes:
         def read(tx: Tx) -> bytes | None:

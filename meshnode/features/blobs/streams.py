@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from meshnode.codec.framing import PREFIX_BYTES
 from meshnode.errors import CloseCode, ProtocolError, TransportError
-from meshnode.limits import BLOB_SILENCE_S
+from meshnode.limits import BLOB_SILENCE_S, KIB
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
 from meshnode.wire.blob_frames import Ask, Get, Holding
 
+_PIECE_BYTES: Final = 128 * KIB
 _KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS
 
 
-async def send(stream: SideStream, data: bytes) -> None:
-    """Send one message."""
-    await stream.write(len(data).to_bytes(PREFIX_BYTES) + data)
+async def send(stream: SideStream, data: bytes, pause_s: Callable[[], float] = lambda: 0.0) -> None:
+    """Send one message. `pause_s` returns how long to wait between two of its pieces."""
+    await stream.write(len(data).to_bytes(PREFIX_BYTES) + data[:_PIECE_BYTES])
+    for start in range(_PIECE_BYTES, len(data), _PIECE_BYTES):
+        if seconds := pause_s():
+            await asyncio.sleep(seconds)
+        await stream.write(data[start : start + _PIECE_BYTES])
 
 
 async def receive_untrusted(stream: SideStream, most: int, deadline: asyncio.Timeout | None = None) -> bytes:
