@@ -26,6 +26,7 @@ class BackupView(View, frozen=True, kw_only=True):
     recovery_key: bool  # whether it contains the mesh's recovery key
     adopted: list[str]  # the adopted files that it contains
     left_out: dict[str, str]  # why it lacks each of the others, by path
+    missing_blobs: int = 0  # large values and attachments that the device had not downloaded; set by `backup`
 
 
 class RestoreView(BackupView, frozen=True, kw_only=True):

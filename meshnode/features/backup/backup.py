@@ -14,7 +14,7 @@ from pathlib import Path
 from meshnode.api.views.backup import BackupView, Progress, no_progress, reporting
 from meshnode.errors import BackupError, CodecError, DamagedError, IdentityError, UsageError, reason_of
 from meshnode.features.backup import archive
-from meshnode.features.backup.snapshots import check_snapshot, take_snapshots
+from meshnode.features.backup.snapshots import check_snapshot, count_missing_blobs, take_snapshots
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import adopted_paths, database_of
 from meshnode.home.default_path import default_home
@@ -96,6 +96,7 @@ def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None,
         recovery_key=archive.RECOVERY_KEY in files,
         adopted=snapshots.included,
         left_out=snapshots.left_out,
+        missing_blobs=count_missing_blobs(snapshots.store),
     )
 
 

@@ -15,6 +15,7 @@ from meshnode.features.backup import archive
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.findings import Findings
 from meshnode.home.database_file import DatabaseFile, create_private, read_adopted_files
+from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS
@@ -79,6 +80,13 @@ def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> 
     _check_structure(snapshot, progress)
     with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
         return meta.read_bytes(tx, meta.SITE), int(tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
+
+
+def count_missing_blobs(snapshot: DatabaseFile) -> int:
+    """Count the large values and attachments whose content a snapshot lacks. Older formats have none."""
+    with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
+        has_blobs = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_blobs'").fetchone()
+        return references.count_missing(tx) if has_blobs else 0
 
 
 def check_adopted_copies(paths: Iterable[Path]) -> None:

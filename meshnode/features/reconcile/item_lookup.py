@@ -15,6 +15,7 @@ from meshnode.model.hlc import Hlc, hlc_of_rank, rank_bytes
 from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import may_sign
 from meshnode.model.scope import WILDCARD
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery import backfills, outbound_stream, resend_queue
 from meshnode.store.delivery.backlog import own_number
 from meshnode.store.delivery.inbound import read_request
@@ -105,6 +106,8 @@ class ItemLookup:
             return comparison.SCHEMA
         if entry.no is not None and held.is_forgotten(self._tx, entry.no, name.key):
             return comparison.HORIZON
+        if entry.no is not None and waiting_rows.ranks(self._tx, entry.no, name.key):
+            return comparison.WAITED_FOR
         row = table.row(name.key)
         # Our version of the row is reported as its own item, unless it has changed since the bound.
         moved = row is not None and RowClassifier(self._agreement, name.table).set_of(row) is None

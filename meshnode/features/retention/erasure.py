@@ -139,6 +139,7 @@ def _forget_row(
     context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, key: Mapping[str, KeyValue]
 ) -> int:
     key_bytes = _key_bytes(destination, key)
+    garbage.release_row(tx, destination.no, key_bytes)
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     if destination.has_token:

@@ -12,6 +12,7 @@ from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.runtime.site_lookup import find_site, named_sites
+from meshnode.store.blobs import references
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
@@ -33,11 +34,17 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
     since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
     cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, since_ms)
     others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
+    warnings = [_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else []
+    if missing := sum(references.count_missing(mesh.tx, each) for each in revoked):
+        warnings.append(
+            f"this device lacks the content of {missing:,} large values or attachments that a retiring device wrote. "
+            "Unless another member has it, it is lost: fetch it first"
+        )
     return RetirementPreview(
         events=sum(each.events for each in written),
         tables=sorted(tables),
         incomplete_history=cause,
-        warnings=[_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else [],
+        warnings=warnings,
     )
 
 

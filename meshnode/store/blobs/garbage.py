@@ -35,6 +35,15 @@ def collect(tx: Tx, now_ms: int) -> bool:
     return True
 
 
+def release_row(tx: Tx, table_no: int, key: bytes) -> None:
+    """Stop keeping a row's blobs merely because they were added recently."""
+    tx.execute(
+        "UPDATE meshnode_blobs SET kept_until_ms = 0"
+        " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND key = ?)",
+        (table_no, key),
+    )
+
+
 def remove_abandoned(tx: Tx) -> bool:
     """Remove part of a blob that has no address and is not being added. This is quicker to find than other garbage."""
     found = tx.execute("SELECT no FROM meshnode_blobs WHERE hash IS NULL AND NOT kept_until_ms LIMIT 1").fetchone()

@@ -69,6 +69,16 @@ def exist(tx: Tx) -> bool:
     return tx.execute("SELECT 1 FROM meshnode_blob_refs LIMIT 1").fetchone() is not None
 
 
+def count_missing(tx: Tx, author: bytes | None = None) -> int:
+    """Count the blobs that events refer to and the store lacks, optionally only those of one author's events."""
+    sql = (
+        "SELECT count(DISTINCT blob_no) FROM meshnode_blobs AS blob CROSS JOIN meshnode_blob_refs ON blob_no = blob.no"
+        " CROSS JOIN meshnode_log USING (position) JOIN meshnode_sites AS sites ON sites.no = site_no"
+        " WHERE missing AND site = coalesce(?, site)"
+    )
+    return int(tx.execute(sql, (author,)).fetchone()[0])
+
+
 def largest_value(tx: Tx, table_no: int, key: bytes) -> int:
     """Return the size of the largest large value that a row has had, or 0."""
     sql = (

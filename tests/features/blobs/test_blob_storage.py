@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from support.blobs import Note, chunks, data, notes, read
+from support.blobs import Note, chunks, data, eventually, notes, read
 from support.damage import execute, overwrite, pages_of
 from support.verbs import call, done
 
@@ -111,3 +111,31 @@ def test_rebuilding_a_damaged_database_keeps_the_content(table, tmp_path):
     call(tmp_path, "check", "--repair")
     assert contents(tmp_path) == (data(1), data(2))
     done(tmp_path, "check")
+
+
+async def test_forget_also_erases_an_attachment_that_was_added_again():
+    async with LocalMesh("a") as mesh:
+        (a,) = mesh
+        (ours,) = await notes(a)
+        for _ in range(2):  # the second write changes nothing
+            await ours.upsert(Note("1", file=await a.add_attachment(SECRET)))
+        await a.forget("notes", {"id": "1"})
+        assert traces(a.home.path) == []
+
+
+@pytest.mark.slow
+async def test_missing_content_is_reported_by_verify_backup_and_a_retirement(tmp_path):
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        ours, theirs = await notes(a, b)
+        await theirs.upsert(Note("old"))
+        await a.set_config({"blob_quota_mib": 1, "attachments_on_demand": ["main.notes"]})
+        for key in ("old", "new"):
+            await theirs.upsert(Note(key, data=data(1)))
+        await theirs.upsert(Note("file", file=await b.add_attachment(b"file")))
+        await eventually(lambda: ours.get("file"))
+        for report in (await a.verify("b"), await b.verify("a")):
+            assert report.counts == {"pending": 2}
+        assert (await asyncio.to_thread(meshnode.backup, tmp_path / "backup", a.home.path)).missing_blobs == 2
+        (warning,) = (await a.preview_retirement("b")).warnings
+        assert "lacks the content of 2 large values or attachments" in warning

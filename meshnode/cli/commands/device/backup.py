@@ -49,6 +49,9 @@ def run(options: argparse.Namespace) -> int:
     else:
         _print(view)
     warn_left_out(view.left_out)
+    if view.missing_blobs:
+        what = f"the content of {view.missing_blobs:,} large values or attachments"
+        print(f"warning: {what} is not included, because this device has not downloaded it", file=sys.stderr)
     return 1 if view.left_out else 0
 
 
