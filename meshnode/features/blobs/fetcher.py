@@ -44,7 +44,7 @@ class BlobFetcher:
         now = asyncio.get_running_loop().time()
         self._planned, self._stored_any = (self._storage.engine.context.blob_changes, now), False
         self._distrusted = {blob: until for blob, until in self._distrusted.items() if until > now}
-        wanted = [each.blob for each in await self._storage.read(wanted_blobs)]
+        wanted = {each.blob: each.problem for each in await self._storage.read(wanted_blobs)}
         candidates = [blob for blob in wanted if blob not in self._distrusted]
         self.available.intersection_update(candidates)
         for start in range(0, len(candidates), BLOBS_PER_QUESTION):
@@ -56,7 +56,7 @@ class BlobFetcher:
                 if self._is_outdated():
                     return True
                 if blob not in self._claimed:
-                    await self._download(blob)
+                    await self._download(blob, wanted[blob])
         return bool(wanted)
 
     def _is_outdated(self) -> bool:
@@ -64,7 +64,7 @@ class BlobFetcher:
         changed = self._stored_any and changes != self._storage.engine.context.blob_changes
         return changed and asyncio.get_running_loop().time() - begun > REPLAN_S
 
-    async def _download(self, blob: Blob) -> None:
+    async def _download(self, blob: Blob, problem: str) -> None:
         self._claimed.add(blob)
         try:
             await self._transfer(blob)
@@ -73,12 +73,14 @@ class BlobFetcher:
             if isinstance(error, MalformedError):
                 self._distrusted[blob] = asyncio.get_running_loop().time() + DISTRUST_S
                 self.available.discard(blob)
+            elif problem == parts.NO_ROOM_PROBLEM:
+                return  # already recorded, and a full device retries every blob in every round
             await self._storage.transact(partial(parts.record_failure, self._peer, blob, error), self._peer)
         finally:
             self._claimed.discard(blob)
 
     async def _transfer(self, blob: Blob) -> None:
-        missing = await self._storage.transact(partial(parts.missing_parts, blob=blob), self._peer)
+        missing = await self._storage.read(partial(parts.missing_parts, self._storage.engine.context, blob=blob))
         storing: deque[asyncio.Future[None]] = deque()
         try:
             for start in range(0, len(missing), PARTS_PER_REQUEST):

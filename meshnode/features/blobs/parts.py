@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # read-only commands do not load the engine
 
 NO_ROOM: Final = "blob-no-room"
 WRONG_CONTENT: Final = "blob-invalid"
-_NO_ROOM_PROBLEM: Final = "the blob quota or the disk is full: see `meshnode notices`"
+NO_ROOM_PROBLEM: Final = "the blob quota or the disk is full: see `meshnode notices`"
 _VALUE_COPIES: Final = 4  # the blob and its table cell, and for an adopted file also the base row and the file
 
 
@@ -95,5 +95,5 @@ def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError,
     """Record why a blob was not stored. Its rows keep waiting, and all others sync as usual."""
     if isinstance(error, MalformedError):
         context.record_notice(tx, WRONG_CONTENT, peer, f"{error}; it was discarded and is requested again")
-    elif content.set_problem(tx, [blob], _NO_ROOM_PROBLEM):
+    elif content.set_problem(tx, [blob], NO_ROOM_PROBLEM):
         context.record_notice(tx, NO_ROOM, None, str(error))

@@ -1,5 +1,7 @@
 """When chunks reach the disk, and how they share the writer with rows."""
 
+import threading
+
 import pytest
 from support.blobs import Note, chunks, data, eventually, notes
 
@@ -65,3 +67,28 @@ async def test_two_downloads_that_start_together_stay_within_the_quota():
         await first
         with pytest.raises(NoRoomError, match="quota"):
             await second
+
+
+async def test_retrying_a_blob_that_does_not_fit_leaves_the_writer_alone(monkeypatch):
+    plan, steps = parts.missing_parts, []
+
+    def observed(context, tx, blob):
+        steps.append(threading.current_thread().name)
+        return plan(context, tx, blob)
+
+    def recorded(*arguments, record=parts.record_failure):
+        steps.append("recorded")
+        record(*arguments)
+
+    async def was_retried():
+        return len(steps) > 4
+
+    monkeypatch.setattr(parts, "missing_parts", observed)
+    monkeypatch.setattr(parts, "record_failure", recorded)
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        ours, _ = await notes(a, b)
+        await b.set_config({"blob_quota_mib": 1})
+        await ours.upsert(Note("1", data=data(1)))
+        await eventually(was_retried)
+        assert [each for each in steps if "reader" not in each] == ["recorded"]
