@@ -131,8 +131,7 @@ class Sweep:
         limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
         filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
-        waiting = waiting_rows.keys(tx, self._table_no)
-        contested = conflict_store.keys_needing_blobs(tx, self._table_no)
+        spared = waiting_rows.keys(tx, self._table_no) | conflict_store.keys_needing_blobs(tx, self._table_no)
         for place in places:
             data = event_log.read_at(tx, place.position)
             if place.row != self._place.row:
@@ -147,10 +146,8 @@ class Sweep:
             if event.hlc > limit or key == self._doubtful:
                 self._doubtful = key
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
-            if key in waiting:
-                continue  # its newest events are not merged yet, so the row still shows older ones
-            if key in contested:
-                continue  # its events may hold the only copy of the value that lost
+            if key in spared:
+                continue  # the row still shows older events, or they hold the only copy of a conflict's large value
             if event.hlc.physical >= self._before_ms:
                 continue
             if key not in withheld:
