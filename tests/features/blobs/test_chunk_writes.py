@@ -37,25 +37,38 @@ async def test_only_the_commit_that_completes_a_download_waits_for_the_disk(monk
             assert await node.storage.transact(lambda _, tx: tx.execute("PRAGMA synchronous").fetchone()) == (FULL,)
 
 
-async def test_a_download_stops_when_the_disk_fills_up_meanwhile(monkeypatch):
-    store = parts.store_part_untrusted
+async def test_a_download_stops_when_the_disk_fills_up_and_is_retried_without_the_writer(monkeypatch):
+    store, plan, record, steps = parts.store_part_untrusted, parts.missing_parts, parts.record_failure, []
 
     def fill_disk(peer, blob, part, chunk, context, tx):
         store(peer, blob, part, chunk, context, tx)
         if part == 1:
             monkeypatch.setattr(parts, "FREE_DISK_BYTES", 2**60)
 
-    async def stopped():
-        blobs = (await b.status()).blobs
-        return blobs.problem or blobs.stored
+    def planned(context, tx, blob):
+        steps.append(threading.current_thread().name)
+        return plan(context, tx, blob)
 
+    def recorded(*arguments):
+        steps.append("recorded")
+        record(*arguments)
+
+    async def was_retried():
+        return len(steps) > 4 or await chunks(b) == 2
+
+    for name, replacement in (
+        ("store_part_untrusted", fill_disk),
+        ("missing_parts", planned),
+        ("record_failure", recorded),
+    ):
+        monkeypatch.setattr(parts, name, replacement)
     async with LocalMesh() as mesh:
         a, b = mesh
         ours, _ = await notes(a, b)
-        monkeypatch.setattr(parts, "store_part_untrusted", fill_disk)
         await ours.upsert(Note("1", data=data(1)))
-        await eventually(stopped)
+        await eventually(was_retried)
         assert await chunks(b) == 1
+        assert [each for each in steps if "reader" not in each] == ["recorded"]
 
 
 async def test_two_downloads_that_start_together_stay_within_the_quota():
@@ -67,28 +80,3 @@ async def test_two_downloads_that_start_together_stay_within_the_quota():
         await first
         with pytest.raises(NoRoomError, match="quota"):
             await second
-
-
-async def test_retrying_a_blob_that_does_not_fit_leaves_the_writer_alone(monkeypatch):
-    plan, steps = parts.missing_parts, []
-
-    def observed(context, tx, blob):
-        steps.append(threading.current_thread().name)
-        return plan(context, tx, blob)
-
-    def recorded(*arguments, record=parts.record_failure):
-        steps.append("recorded")
-        record(*arguments)
-
-    async def was_retried():
-        return len(steps) > 4
-
-    monkeypatch.setattr(parts, "missing_parts", observed)
-    monkeypatch.setattr(parts, "record_failure", recorded)
-    async with LocalMesh() as mesh:
-        a, b = mesh
-        ours, _ = await notes(a, b)
-        await b.set_config({"blob_quota_mib": 1})
-        await ours.upsert(Note("1", data=data(1)))
-        await eventually(was_retried)
-        assert [each for each in steps if "reader" not in each] == ["recorded"]
