@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # read-only commands do not load the engine
 
 NO_ROOM: Final = "blob-no-room"
 WRONG_CONTENT: Final = "blob-invalid"
-_NO_ROOM_PROBLEM: Final = "the blob quota or the disk is full: see `meshnode notices`"
+NO_ROOM_PROBLEM: Final = "the blob quota or the disk is full: see `meshnode notices`"
 _VALUE_COPIES: Final = 4  # the blob and its table cell, and for an adopted file also the base row and the file
 
 
@@ -44,19 +44,35 @@ def missing_parts(context: Context, tx: Tx, blob: Blob) -> list[int]:
     chunks = [number + 1 for number in content.missing_chunks(tx, stored)]
     if content.digests(tx, stored) is not None:
         return chunks
-    settings.check_quota(tx, blob.size)
+    _check_quota(tx, stored)
     return [DIGESTS, *chunks]
 
 
+def _check_quota(tx: Tx, stored: StoredBlob) -> None:
+    if not content.listed_digests(tx, stored.no):  # otherwise it counts as used already
+        settings.check_quota(tx, stored.blob.size)
+
+
+def may_complete(tx: Tx, *, blob: Blob, part: int) -> bool:
+    """Return whether storing a part could complete its blob. Digests can, if only they were damaged."""
+    stored = content.find(tx, blob)
+    return part == DIGESTS or (stored is not None and stored.missing == 1)
+
+
 def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, context: Context, tx: Tx) -> None:
-    """Store a part, unless the blob is complete or gone. Raises MalformedError if it does not match the address."""
+    """Store a part, unless the blob is complete or gone.
+
+    Raises MalformedError if it does not match the address, and NoRoomError if other writes have taken its room.
+    """
     stored = content.find(tx, blob)
     if stored is None or not stored.missing:
         return
+    check_disk(context, len(data))
     if part == DIGESTS:
         digests = [data[at : at + DIGEST_BYTES] for at in range(0, len(data), DIGEST_BYTES)]
         valid = len(data) == blob.chunks * DIGEST_BYTES and Blob.of_digests(digests, blob.size) == blob
         if valid:
+            _check_quota(tx, stored)
             content.put_digests(tx, stored, digests)
     else:
         valid = len(data) == blob.chunk_size(part - 1) and content.put_chunk(tx, stored, part - 1, data)
@@ -79,5 +95,5 @@ def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError,
     """Record why a blob was not stored. Its rows keep waiting, and all others sync as usual."""
     if isinstance(error, MalformedError):
         context.record_notice(tx, WRONG_CONTENT, peer, f"{error}; it was discarded and is requested again")
-    elif content.set_problem(tx, [blob], _NO_ROOM_PROBLEM):
+    elif content.set_problem(tx, [blob], NO_ROOM_PROBLEM):
         context.record_notice(tx, NO_ROOM, None, str(error))

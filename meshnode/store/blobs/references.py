@@ -53,12 +53,6 @@ def to_blob(tx: Tx, blob_no: int) -> list[Reference]:
     return [Reference(*row) for row in found]
 
 
-def any_after(tx: Tx, blob_no: int, position: int) -> bool:
-    """Return whether an event after this log position refers to a blob."""
-    sql = "SELECT 1 FROM meshnode_blob_refs WHERE blob_no = ? AND position > ? LIMIT 1"
-    return tx.execute(sql, (blob_no, position)).fetchone() is not None
-
-
 def rows(tx: Tx, blob_no: int) -> list[tuple[int, bytes]]:
     """Return the table number and key of each row whose events refer to a blob."""
     return list(tx.execute("SELECT DISTINCT table_no, key FROM meshnode_blob_refs WHERE blob_no = ?", (blob_no,)))
@@ -73,6 +67,16 @@ def at(tx: Tx, position: int) -> set[Blob]:
 def exist(tx: Tx) -> bool:
     """Return whether any event refers to a blob."""
     return tx.execute("SELECT 1 FROM meshnode_blob_refs LIMIT 1").fetchone() is not None
+
+
+def count_missing(tx: Tx, author: bytes | None = None) -> int:
+    """Count the blobs that events refer to and the store lacks, optionally only those of one author's events."""
+    sql = (
+        "SELECT count(DISTINCT blob_no) FROM meshnode_blobs AS blob CROSS JOIN meshnode_blob_refs ON blob_no = blob.no"
+        " CROSS JOIN meshnode_log USING (position) JOIN meshnode_sites AS sites ON sites.no = site_no"
+        " WHERE missing AND site = coalesce(?, site)"
+    )
+    return int(tx.execute(sql, (author,)).fetchone()[0])
 
 
 def largest_value(tx: Tx, table_no: int, key: bytes) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.store.sqlite import wal_size
-from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error
+from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error, vacuum_on_disk
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
@@ -269,6 +269,15 @@ class Database:
         """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
         self._connection.execute("PRAGMA synchronous = NORMAL")
 
+    @contextmanager
+    def unsynced(self) -> Iterator[None]:
+        """Commit without fsync inside the block. A power cut may undo such commits until a normal one follows."""
+        self.commit_early()
+        try:
+            yield
+        finally:
+            self._connection.execute("PRAGMA synchronous = FULL")
+
     def overwrite_deleted(self) -> None:
         """Make later deletes overwrite the freed space."""
         self._connection.execute("PRAGMA secure_delete = ON").fetchall()
@@ -283,7 +292,8 @@ class Database:
         self._check_files()
         try:
             self._fault("VACUUM")
-            self._connection.execute("VACUUM")
+            with nullcontext() if self._key is None else vacuum_on_disk(self._connection):
+                self._connection.execute("VACUUM")
         except self.sqlite.Error as error:
             raise StoreError(
                 f"the deleted data is gone from the tables, but not yet from the file {self.path}: {error}; the "
