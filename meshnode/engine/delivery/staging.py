@@ -118,7 +118,7 @@ class FrameStager:
             )  # first, so that frames store the new offer cursor
         resend_if_changed(self._tx, self._stream, self._schema, self._allowed.text, self.record_cursor)
         records = self._take(room, self._new_records, self._records_again)
-        if ahead.room and self._may_be_behind() and (records or self._records_are_out()):
+        if ahead.room and (records or self._records_are_out()):
             self._stage_live(ahead)
         events = (self._events_again, self._state, self._new_events, self._offers, self._end_history, self._answers)
         self.caught_up = records and self._take(room, *events) and not (self._offer_scan_pending or self._backfill_left)
@@ -139,13 +139,6 @@ class FrameStager:
         return True
 
     # --- Live events
-
-    def _may_be_behind(self) -> bool:
-        """Rule out a backlog cheaply, so that an ordinary write skips the search for live events."""
-        return self._context.next_position - 1 - self.cursor > LIVE_BACKLOG or self._has_many_resends()
-
-    def _has_many_resends(self) -> bool:
-        return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG
 
     def _records_are_out(self) -> bool:
         """Return whether all records are staged. No event may overtake one."""
@@ -179,7 +172,9 @@ class FrameStager:
         first = end - self.cursor
         if only is not None and first > LIVE_BACKLOG:  # relayed events are offered later and do not count
             first = len(offers.newest_of(self._tx, only, self.cursor, LIVE_BACKLOG + 1))
-        return first > LIVE_BACKLOG or self._has_many_resends()
+        if first > LIVE_BACKLOG:
+            return True
+        return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG
 
     @property
     def _carries_only(self) -> int | None:
