@@ -193,7 +193,7 @@ class _OneConnection(Database):
 
     def __init__(self, connection: sqlite3.Connection, fault: Fault) -> None:
         self.path, self.sqlite, self._fault, self._connection = Path(":memory:"), sqlite3, fault, connection
-        self._timing, self._guard = Timing(), FileGuard(self.path)
+        self._timing, self._guard, self._key = Timing(), FileGuard(self.path), None
 
     def close(self) -> None:
         """Keep the connection open, so that the data survives a restart."""
