@@ -113,16 +113,13 @@ class Cluster(Generic[N]):
         return device.node
 
     async def partition(self, nodes: Sequence[N]) -> None:
-        sides = [[self._device_of(node) for node in nodes]] if nodes else [[device] for device in self._devices]
-        for side, devices in enumerate(sides, 1 + max((device.side for device in self._devices), default=0)):
-            for device in devices:
-                device.side = side
-        await self._reconnect(self._devices)
+        groups = [[self._device_of(node) for node in nodes]] if nodes else [[device] for device in self._devices]
+        first = 1 + max((device.side for device in self._devices), default=0)
+        sides = {device.name: side for side, devices in enumerate(groups, first) for device in devices}
+        await self._reconnect(self._devices, sides)
 
     async def heal(self) -> None:
-        for device in self._devices:
-            device.side = 0
-        await self._reconnect(self._devices)
+        await self._reconnect(self._devices, {device.name: 0 for device in self._devices})
 
     async def wait_synced(self, timeout_s: float) -> None:
         self._open_folder()
@@ -140,13 +137,17 @@ class Cluster(Generic[N]):
         sides = {device.side for device in self._devices if device.name == name}
         return any(device.port == address.port and device.side in sides for device in self._devices)
 
-    async def _reconnect(self, devices: Sequence[_Device[N]]) -> None:
-        """Restart the devices' networks, which drops their connections and their dial backoff."""
+    async def _reconnect(self, devices: Sequence[_Device[N]], sides: Mapping[str, int] | None = None) -> None:
+        """Restart the devices' networks, which drops their connections and their dial backoff.
+
+        Devices move to their new `sides` only while offline, or events could cross an old and a new connection.
+        """
         self._open_folder()
         online = [device for device in devices if (await self._status(device)).online]
         for device in online:
             await self._runner.call(device.node, partial(Node.set_online, online=False))
         for device in devices:
+            device.side = (sides or {}).get(device.name, device.side)
             peers = [each for each in await self._addresses_in_mesh_of(device) if each != _address(device)]
             await self._runner.call(device.node, partial(Node.set_config, values={"peers": peers}))
         for device in online:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 
 import pytest
@@ -35,6 +36,28 @@ async def test_each_side_of_a_partition_syncs_alone_until_healed() -> None:
         await mesh.heal()
         await mesh.wait_synced()
         assert [await ids(node) for node in mesh] == ["abcd"] * 4
+
+
+@pytest.mark.slow
+async def test_a_new_partition_opens_no_path_while_the_old_connections_last(monkeypatch) -> None:
+    async with LocalMesh("a", "b", "c") as mesh:
+        a, b, _ = mesh
+        await a.add_table("notes", KEY, {})
+        await mesh.wait_synced()
+        await mesh.partition(a)
+        await a.put("notes", {"id": "a"}, {})
+        status = Node.status
+
+        async def slow_status(node):
+            await a.request_sync()
+            await asyncio.sleep(0.15)
+            return await status(node)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Node, "status", slow_status)
+            await mesh.partition(a, b)
+        await mesh.wait_synced()
+        assert [await ids(node) for node in mesh] == ["a", "a", ""]
 
 
 def test_a_blocking_mesh_produces_a_conflict_and_cleans_up() -> None:
