@@ -241,7 +241,7 @@ class FrameStager:
 
     def _backfill(self) -> bool:
         """Refill the resend queue with at most one backfill step per transaction."""
-        if self._backfill_looked or not backfills.pending(self._tx, self._stream, 1):
+        if self._backfill_looked or not backfills.any_pending(self._tx, self._stream):
             return False
         self._backfill_looked = True
         generation = schema_records.generation(self._tx)
