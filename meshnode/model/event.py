@@ -8,7 +8,6 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
-from msgspec.structs import astuple
 
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
@@ -95,6 +94,11 @@ class Draft(msgspec.Struct, frozen=True, gc=False):
     columns: dict[str, Cell] | None
     hlc: Hlc
     referring: tuple[str, ...]
+
+    def to_event(self, site: bytes, data: bytes) -> Event:
+        """Return the event, given its signer and its signed bytes."""
+        content = (self.schema, self.table, self.key, self.key_bytes, self.columns, self.hlc, self.referring)
+        return Event(site, blake3_256(data), data, *content)
 
 
 class _Layout(NamedTuple):
@@ -209,9 +213,7 @@ def sign_drafts(key: SiteKey, mesh_id: bytes, drafts: Sequence[Draft]) -> list[E
     """Sign a batch. As in `open_events_untrusted`, running libsodium apart from other work is faster."""
     site = key.site
     signed = cose.seal_all(CONTENT_TYPE, site, [each.payload for each in drafts], external_aad=mesh_id, sign=key.sign)
-    return [
-        Event(site, blake3_256(data), data, *astuple(draft)[1:]) for draft, data in zip(drafts, signed, strict=True)
-    ]
+    return [draft.to_event(site, data) for draft, data in zip(drafts, signed, strict=True)]
 
 
 def draft_event(
