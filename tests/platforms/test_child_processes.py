@@ -48,12 +48,15 @@ async def test_no_console_window_is_opened(start, tmp_path, monkeypatch):
 
 
 async def test_a_child_ends_with_its_parent():
+    # The parent waits until the child runs. If a child ends while starting, Wine's console host keeps its pipes open.
     parent = """
 import asyncio, os, sys
 from meshnode.util.child_processes import start_process
 
 async def main():
-    child = await start_process(sys.executable, "-c", "import time; time.sleep(600)", stdout=sys.stdout)
+    code = "import sys, time; print('running', file=sys.stderr, flush=True); time.sleep(600)"
+    child = await start_process(sys.executable, "-c", code, stdout=sys.stdout, stderr=asyncio.subprocess.PIPE)
+    await child.stderr.readline()
     print(child.returncode, flush=True)
     os._exit(0)
 
