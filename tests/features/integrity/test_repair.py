@@ -11,6 +11,7 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 from support.pair import NOTES, Node, Wire, mesh, settle
 
+from meshnode.engine.delivery.batch_cache import BatchCache
 from meshnode.features.integrity.check import check_store
 from meshnode.features.integrity.findings import Findings
 from meshnode.features.integrity.repair import RepairJob
@@ -164,6 +165,7 @@ def test_a_lost_event_is_refetched_and_its_stream_resumes(tmp_path: Path, how: s
     wire.settle()
     event = written[-1]
     second.query(LOST[how], pack(event.data))
+    second.context.cache(BatchCache).log_changed()  # or the intact event would be sent from memory
 
     onward = Wire(second, third)
     onward.settle()
