@@ -228,12 +228,12 @@ class Storage:
                 answer.set_exception(error)
             return
         result, surfaced = done.result()
+        self.changed.ring()  # first, so that subscribers do not wait for the job's ack to be sent
         if not answer.cancelled():
             answer.set_result(result)
         assert self._writer is not None
         self._follow_schema(self.engine, self._writer)
         self._notices.tell(surfaced)
-        self.changed.ring()
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
         judged = engine.context.outcomes.drain_verdict_counts()

@@ -41,12 +41,14 @@ class BlobExchange:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._tasks = BackgroundTasks()
+        self._changed = ChangeNotifier()
         self._fetchers: list[BlobFetcher] = []
         self._claimed: set[Blob] = set()
         self._sourceless: dict[Blob, float] = {}  # since this time of the event loop
 
     def start(self) -> None:
-        """Start watching for blobs that cannot be had."""
+        """Start watching the blobs, including those that cannot be had."""
+        self._tasks.spawn(self._watch())
         self._tasks.spawn(self._repeat(self._mark_unavailable))
 
     async def stop(self) -> None:
@@ -97,9 +99,18 @@ class BlobExchange:
         context = self._storage.engine.context
         return context.blob_changes, context.policy_generation
 
+    def _differs_from(self, version: tuple[int, int]) -> bool:
+        return self._version() != version
+
     async def _changed_from(self, version: tuple[int, int]) -> None:
-        while self._version() == version:
-            await ChangeNotifier.wait(self._storage.changed.listen(), None)
+        await self._changed.until(partial(self._differs_from, version))
+
+    async def _watch(self) -> None:
+        """Pass on the changes to blobs, so that other writes cost the same however many links there are."""
+        while True:
+            version = self._version()  # read first, because the writer thread may change it at any moment
+            self._changed.ring()
+            await self._storage.changed.until(partial(self._differs_from, version))
 
     async def _mark_unavailable(self) -> bool:
         """Record which blobs no connected peer can supply. Return whether any others are wanted."""

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from meshnode.engine.core.context import Context
@@ -49,15 +50,19 @@ class DefinitionService:
 
     async def follow(self) -> None:
         """Keep the exchange current until cancelled."""
-        storage = self._runtime.storage
         while True:
-            changed = storage.changed.listen()
-            if self._done != self._inputs(storage.engine.context.schema.version):
-                await self.update()
-                if self._done is None:
-                    await asyncio.sleep(RETRY_S)
-                    continue
-            await changed.wait()
+            seen = self._known_inputs()
+            await self.update()
+            if self._done is None:
+                await asyncio.sleep(RETRY_S)
+            else:
+                await self._runtime.storage.changed.until(partial(self._is_outdated, seen))
+
+    def _is_outdated(self, seen: tuple[object, ...]) -> bool:
+        return self._done is None or self._known_inputs() != seen
+
+    def _known_inputs(self) -> tuple[object, ...]:
+        return self._inputs(self._runtime.storage.engine.context.schema.version)
 
     def _inputs(self, schema_version: int) -> tuple[object, ...]:
         context = self._runtime.storage.engine.context

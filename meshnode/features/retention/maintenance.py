@@ -66,20 +66,23 @@ async def finish_erasure(storage: Storage) -> None:
 
 async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
     """After each purge of revoked events, start recovering the history that it needs. Runs until cancelled."""
-    context, followed = storage.engine.context, 0
+    followed = 0
+
+    def is_due() -> bool:
+        context = storage.engine.context
+        return context.generation != followed and not context.pending.purge
+
     while True:
-        changed, generation = storage.changed.listen(), context.generation
-        if generation != followed and not context.pending.purge:
-            try:
-                if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
-                    await ask()
-                    offer()
-                    followed = generation
-            except MeshError as error:
-                log_deferred("requesting history after a purge", error)
-                await asyncio.sleep(RETRY_S)
-                continue
-        await changed.wait()
+        await storage.changed.until(is_due)
+        generation = storage.engine.context.generation
+        try:
+            if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
+                await ask()
+                offer()
+                followed = generation
+        except MeshError as error:
+            log_deferred("requesting history after a purge", error)
+            await asyncio.sleep(RETRY_S)
 
 
 async def evict(
