@@ -148,6 +148,8 @@ class FrameStager:
     def _stage_live(self, ahead: LiveCursor) -> None:
         """Stage new own events as live frames, unless the cursor will reach them soon."""
         end = self._context.next_position - 1
+        if end - self.cursor <= LIVE_BACKLOG and not self._has_many_resends():
+            return
         positions = (
             pending_live_positions(self._context, self._tx, max(ahead.after, self.cursor)) if ahead.after < end else []
         )
@@ -172,8 +174,9 @@ class FrameStager:
         first = end - self.cursor
         if only is not None and first > LIVE_BACKLOG:  # relayed events are offered later and do not count
             first = len(offers.newest_of(self._tx, only, self.cursor, LIVE_BACKLOG + 1))
-        if first > LIVE_BACKLOG:
-            return True
+        return first > LIVE_BACKLOG or self._has_many_resends()
+
+    def _has_many_resends(self) -> bool:
         return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG
 
     @property

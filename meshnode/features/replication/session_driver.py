@@ -56,6 +56,7 @@ from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupN
 
 NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
 WATERMARK_PAUSE_S = 10.0  # minimum interval between writes of a peer's watermarks; memory is updated immediately
+_CLOCK_STEP_S = 0.001  # the resolution of a session's clock
 
 logger = logging.getLogger("meshnode.node")
 
@@ -479,13 +480,16 @@ class SessionDriver:
             self.link.close(CloseCode.PROTOCOL_ERROR, f"no hello within {HANDSHAKE_S:g} s")
 
     def _set_timer(self) -> None:
+        """Set the timer unless an earlier one exists. A spurious tick is cheaper than rescheduling every time."""
+        due, loop = self.session.next_timer(), asyncio.get_running_loop()
+        if due is None or self.link.closed:
+            return
+        at = loop.time() + max(0.0, (due - self._now_ms()) / 1000)
         if self._timer is not None:
+            if self._timer.when() <= at + _CLOCK_STEP_S:
+                return
             self._timer.cancel()
-            self._timer = None
-        due = self.session.next_timer()
-        if due is not None and not self.link.closed:
-            seconds = max(0.0, (due - self._now_ms()) / 1000)
-            self._timer = asyncio.get_running_loop().call_later(seconds, self._tick)
+        self._timer = loop.call_at(at, self._tick)
 
     def _tick(self) -> None:
         self._timer = None
