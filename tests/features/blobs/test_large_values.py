@@ -1,5 +1,7 @@
 """Large values in typed tables, between real nodes."""
 
+from functools import partial
+
 import pytest
 from support.blobs import LARGE, Note, chunks, data, eventually, notes, notice_kinds, sql
 
@@ -160,6 +162,29 @@ async def test_a_full_disk_holds_back_only_the_large_value(monkeypatch):
         monkeypatch.undo()
         await mesh.wait_synced()
         assert (await theirs.get("1")).data == data(1)
+
+
+async def test_a_chunk_that_sqlite_has_no_room_for_holds_back_only_its_row():
+    def allow_pages(more, _context, tx):
+        (pages,) = tx.execute("PRAGMA page_count").fetchone()
+        tx.execute(f"PRAGMA max_page_count = {pages + more}")
+
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        ours, theirs = await notes(a, b)
+        await b.storage.transact(partial(allow_pages, 400))  # enough for one chunk
+        await ours.upsert(Note("1", data=data(1, 3 * MIB)))
+
+        async def reported():
+            return "disk is full" in (await b.status()).blobs.problem
+
+        await eventually(reported)
+        await ours.upsert(Note("2"))
+        await eventually(lambda: theirs.get("2"))
+        assert (await chunks(b), await theirs.get("1")) == (1, None)
+        await b.storage.transact(partial(allow_pages, 10_000))
+        await mesh.wait_synced()
+        assert (await theirs.get("1")).data == data(1, 3 * MIB)
 
 
 async def test_a_write_past_the_limit_or_the_quota_is_refused(monkeypatch):
