@@ -44,12 +44,17 @@ def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool =
 
 def needed_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
     """Return the wanted blobs, without those that cannot be had and that only history refers to."""
-    return [each for each in wanted_blobs(tx, only) if not each.problem or _is_current(tx, each)]
+    return _needed(tx, wanted_blobs(tx, only))
+
+
+def _needed(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
+    return [each for each in wanted if not each.problem or _is_current(tx, each)]
 
 
 def blobs_view(tx: Tx) -> BlobsView:
     """Summarize the blob store."""
-    needed = needed_blobs(tx)
+    wanted = wanted_blobs(tx)
+    needed = _needed(tx, wanted)
     stored = tx.execute("SELECT count(*) FROM meshnode_blobs WHERE hash NOT NULL AND NOT missing").fetchone()[0]
     return BlobsView(
         stored=stored,
@@ -59,7 +64,7 @@ def blobs_view(tx: Tx) -> BlobsView:
         missing_bytes=sum(each.missing_bytes for each in needed),
         waiting_rows=waiting_rows.count(tx),
         problem=_problem(needed),
-        on_demand=len(wanted_blobs(tx, on_demand=True)) - len(wanted_blobs(tx)),
+        on_demand=len(wanted_blobs(tx, on_demand=True)) - len(wanted),
     )
 
 
