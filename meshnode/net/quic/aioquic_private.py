@@ -250,9 +250,12 @@ class MutualConnection(QuicConnection):
 
     def _write_stream_limits(self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream) -> None:
         """Announce a side stream's window as its reader set it, without doubling it."""
+        limit = stream.max_stream_data_local
+        if limit == stream.max_stream_data_local_sent and 2 * stream.receiver.highest_offset <= limit:
+            return  # the usual case, and this runs for every stream in every packet
         if stream.stream_id is None or not is_side_stream(stream.stream_id):
             super()._write_stream_limits(builder, space, stream)
-        elif stream.max_stream_data_local_sent != stream.max_stream_data_local:
+        elif limit != stream.max_stream_data_local_sent:
             frame = builder.start_frame(
                 QuicFrameType.MAX_STREAM_DATA,
                 capacity=MAX_STREAM_DATA_FRAME_CAPACITY,
@@ -260,8 +263,8 @@ class MutualConnection(QuicConnection):
                 handler_args=(stream,),
             )
             frame.push_uint_var(stream.stream_id)
-            frame.push_uint_var(stream.max_stream_data_local)
-            stream.max_stream_data_local_sent = stream.max_stream_data_local
+            frame.push_uint_var(limit)
+            stream.max_stream_data_local_sent = limit
 
     def unacknowledged(self, stream_id: int) -> int:
         """Return the number of unacknowledged bytes on a stream."""
