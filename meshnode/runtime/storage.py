@@ -69,7 +69,6 @@ class Storage:
         self.meter = meter or Meter(time.monotonic)
         self.changed = ChangeNotifier()
         self.ahead = ReadAhead()
-        self.local_job_at = 0.0  # when the latest local job was queued, by `meter.now`
         self._closing = False
         self._following = False  # a schema or membership change is being applied to rows
         self._notices = NoticeLog(time.monotonic)
@@ -179,8 +178,6 @@ class Storage:
         """
         _, writer, queued_at = self.engine, self._writer, self.meter.now()
         assert writer is not None
-        if lane is OWN:
-            self.local_job_at = queued_at
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()
 

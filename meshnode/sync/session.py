@@ -125,6 +125,11 @@ class Session:
         return self._sender.in_flight if self._sender else 0
 
     @property
+    def all_sent(self) -> bool:
+        """Whether no frames are being staged or are waiting for an ack."""
+        return self._sender is None or self._sender.idle
+
+    @property
     def next_inbound(self) -> int:
         """The number of the peer's next frame, or 0 if it has not opened a stream."""
         return self._receiver.next_no

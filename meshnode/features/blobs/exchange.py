@@ -14,6 +14,7 @@ from meshnode.errors import MeshError, ProtocolError, TransportError
 from meshnode.features.blobs.confirmation import confirm_blobs
 from meshnode.features.blobs.fetcher import BlobFetcher
 from meshnode.features.blobs.outgoing import unconfirmed
+from meshnode.features.blobs.pacing import Pacer
 from meshnode.features.blobs.server import BlobServer
 from meshnode.features.blobs.streams import Requester
 from meshnode.features.blobs.wanted import UNAVAILABLE, wanted_blobs
@@ -55,14 +56,18 @@ class BlobExchange:
         """Stop all transfers."""
         await self._tasks.stop()
 
-    def connected(self, link: Link, offered: PeerFilter) -> None:
-        """Start the tasks of a link whose hello has arrived. They end with the link."""
-        link.allow_streams(FEATURE_BLOBS in offered.features)
-        self._tasks.spawn(self._run(link, offered))
+    def connected(self, link: Link, offered: PeerFilter, all_sent: Callable[[], bool]) -> None:
+        """Start the tasks of a link whose hello has arrived. They end with the link.
 
-    async def _run(self, link: Link, offered: PeerFilter) -> None:
-        tasks, fetching, confirming = BackgroundTasks(), Requester(link), Requester(link)
-        server = BlobServer(self._storage, link, offered)
+        Transfers pause while a local write is queued, or until `all_sent` says that the peer has the events.
+        """
+        link.allow_streams(FEATURE_BLOBS in offered.features)
+        pacer = Pacer(self._storage.changed, lambda: all_sent() and not self._storage.jobs_waiting()[0])
+        self._tasks.spawn(self._run(link, offered, pacer))
+
+    async def _run(self, link: Link, offered: PeerFilter, pacer: Pacer) -> None:
+        tasks, fetching, confirming = BackgroundTasks(), Requester(link, pacer), Requester(link)
+        server = BlobServer(self._storage, link, offered, pacer)
         fetcher = BlobFetcher(self._storage, link.site, fetching, self._claimed)
         self._fetchers.append(fetcher)
         if FEATURE_BLOBS in offered.features:

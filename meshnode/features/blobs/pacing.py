@@ -1,4 +1,4 @@
-"""Pause the sending of blobs while a local write travels to the peers.
+"""Pause a blob transfer while this node's rows travel to the same peer.
 
 A transfer keeps the event loops of both nodes busy, and a writer thread waits for the GIL after every statement.
 Sharing the connection fairly is therefore not enough to keep a row's latency low.
@@ -6,22 +6,31 @@ Sharing the connection fairly is therefore not enough to keep a row's latency lo
 
 from __future__ import annotations
 
-from math import inf
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-PAUSE_S: Final = 0.02  # about the time that a write takes to reach a peer on a LAN
-RUN_S: Final = 0.06  # at least this long between pauses, so that constant writes cannot starve a transfer
+from meshnode.util.notifier import ChangeNotifier
+
+LONGEST_PAUSE_S: Final = 0.04  # beyond this, the rows wait for something other than the transfer
+RUN_PER_PAUSE: Final = 3  # the transfer runs this many times as long as it paused, so that rows cannot starve it
 
 
 class Pacer:
-    """Decides when the sending to one peer pauses. Times are monotonic seconds."""
+    """Paces the transfers of one connection. `changed` rings when `rows_delivered` may have become true."""
 
-    def __init__(self) -> None:
-        self._runs_until = -inf
+    def __init__(self, changed: ChangeNotifier, rows_delivered: Callable[[], bool]) -> None:
+        self._changed = changed
+        self._rows_delivered = rows_delivered
+        self._runs_until = 0.0  # a time of the event loop
 
-    def pause_s(self, now: float, written_at: float) -> float:
-        """Return how long to pause before the next piece, given when the latest local write began."""
-        if now < self._runs_until or now - written_at >= PAUSE_S:
-            return 0.0
-        self._runs_until = now + PAUSE_S + RUN_S
-        return PAUSE_S
+    async def give_way(self) -> None:
+        """Wait for the rows that are on their way, unless it is the transfer's turn."""
+        now = asyncio.get_running_loop().time
+        if self._rows_delivered() or (begun := now()) < self._runs_until:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LONGEST_PAUSE_S):
+                await self._changed.until(self._rows_delivered)
+        self._runs_until = now() + min(now() - begun, LONGEST_PAUSE_S) * RUN_PER_PAUSE

@@ -22,11 +22,11 @@ from meshnode.wire.blob_frames import REQUEST_BYTES, Ask, Get, decode_request_un
 class BlobServer:
     """Serves one peer. Scope and policy are applied to every part, so a change also stops a transfer in progress."""
 
-    def __init__(self, storage: Storage, link: Link, offered: PeerFilter) -> None:
+    def __init__(self, storage: Storage, link: Link, offered: PeerFilter, pacer: Pacer) -> None:
         self._storage = storage
         self._link = link
         self._offered = offered
-        self._pacer = Pacer()
+        self._pacer = pacer
 
     async def serve(self, stream: SideStream) -> None:
         """Answer requests until the stream ends."""
@@ -60,12 +60,9 @@ class BlobServer:
                 data = await reading
                 reading = next(reads, None)
                 self._storage.meter.blob_bytes_sent += len(data)
-                await streams.send(stream, data, self._pause_s)
+                await streams.send(stream, data, self._pacer)
         finally:
             await cancel_and_wait(reading)
-
-    def _pause_s(self) -> float:
-        return self._pacer.pause_s(self._storage.meter.now(), self._storage.local_job_at)
 
     async def _part(self, blob: Blob, part: int) -> bytes:
         def read(tx: Tx) -> bytes | None:

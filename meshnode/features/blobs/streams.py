@@ -3,41 +3,48 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from meshnode.codec.framing import PREFIX_BYTES
 from meshnode.errors import CloseCode, ProtocolError, TransportError
+from meshnode.features.blobs.pacing import Pacer
 from meshnode.limits import BLOB_SILENCE_S, KIB
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
 from meshnode.wire.blob_frames import Ask, Get, Holding
 
-_PIECE_BYTES: Final = 128 * KIB
+_PIECE_BYTES: Final = 32 * KIB  # a pause begins between two pieces
 _KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS
 
 
-async def send(stream: SideStream, data: bytes, pause_s: Callable[[], float] = lambda: 0.0) -> None:
-    """Send one message. `pause_s` returns how long to wait between two of its pieces."""
+async def send(stream: SideStream, data: bytes, pacer: Pacer | None = None) -> None:
+    """Send one message. A `pacer` may pause it between two pieces."""
     await stream.write(len(data).to_bytes(PREFIX_BYTES) + data[:_PIECE_BYTES])
     for start in range(_PIECE_BYTES, len(data), _PIECE_BYTES):
-        if seconds := pause_s():
-            await asyncio.sleep(seconds)
+        if pacer is not None:
+            await pacer.give_way()
         await stream.write(data[start : start + _PIECE_BYTES])
 
 
-async def receive_untrusted(stream: SideStream, most: int, deadline: asyncio.Timeout | None = None) -> bytes:
+async def receive_untrusted(
+    stream: SideStream, most: int, deadline: asyncio.Timeout | None = None, pacer: Pacer | None = None
+) -> bytes:
     """Return the next message. Raises TransportError at the end of the stream. Any bytes postpone the `deadline`."""
     length = int.from_bytes(await _read_exactly(stream, PREFIX_BYTES, deadline))
     if length > most:
         raise ProtocolError(f"a message of {length} bytes on a blob stream exceeds {most}", CloseCode.LIMIT)
-    return await _read_exactly(stream, length, deadline)
+    return await _read_exactly(stream, length, deadline, pacer)
 
 
-async def _read_exactly(stream: SideStream, count: int, deadline: asyncio.Timeout | None) -> bytes:
+async def _read_exactly(
+    stream: SideStream, count: int, deadline: asyncio.Timeout | None, pacer: Pacer | None = None
+) -> bytes:
     pieces, loop = [], asyncio.get_running_loop()
     while count:
+        if pacer is not None and pieces:
+            await pacer.give_way()  # flow control then pauses the sender
         if not (piece := await stream.read(count)):
             raise TransportError("the blob stream ended")
         pieces.append(piece)
@@ -50,8 +57,9 @@ async def _read_exactly(stream: SideStream, count: int, deadline: asyncio.Timeou
 class Requester:
     """Sends requests to a peer, on a stream that is opened when needed. Methods raise TransportError."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Link, pacer: Pacer | None = None) -> None:
         self._link = link
+        self._pacer = pacer
         self._stream: SideStream | None = None
 
     async def ask(self, blobs: Sequence[Blob]) -> list[Holding]:
@@ -72,7 +80,7 @@ class Requester:
         assert self._stream is not None
         try:
             async with asyncio.timeout(BLOB_SILENCE_S) as deadline:
-                return await receive_untrusted(self._stream, most, deadline)
+                return await receive_untrusted(self._stream, most, deadline, self._pacer)
         except TimeoutError:
             raise TransportError("the peer does not answer on its blob stream") from None
 
