@@ -9,6 +9,7 @@ from typing import Any
 
 from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
+from meshnode.errors import BusyError, StoreError
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.home.format_upgrade import is_older
@@ -46,8 +47,14 @@ class ReadOnlyNode(Operations):
 @asynccontextmanager
 async def open_read_only(home: Home) -> AsyncIterator[ReadOnlyNode]:
     """Open the database of a stopped node without taking the home's lock."""
-    storage = await asyncio.to_thread(lambda: Storage.open(database_of(home), None))
     try:
-        yield ReadOnlyNode(home, storage)
-    finally:
-        await storage.close()
+        storage = await asyncio.to_thread(lambda: Storage.open(database_of(home), None))
+        try:
+            yield ReadOnlyNode(home, storage)
+        finally:
+            await storage.close()
+    except StoreError as error:
+        # The first start after an upgrade moves the store out of an adopted file. That is not damage.
+        if (await asyncio.to_thread(home.reloaded)).database_path != home.database_path:
+            raise BusyError("the node moved its database while this command was reading it: try again") from error
+        raise

@@ -79,16 +79,25 @@ class Device:
     home: Path
     build: Path = ROOT
 
-    def run(self, *words, stdin=""):
-        """Run a command, require success, and return its output. No event loop may be running."""
-        arguments = ["--home", str(self.home), *map(str, words)]
+    def attempt(self, *words, stdin=""):
+        """Run a command and return its result. No event loop may be running."""
 
         async def run():
+            arguments = ["--home", str(self.home), *map(str, words)]
             return await ended(await fork(arguments, os.environ, build=self.build), stdin.encode())
 
-        result = asyncio.run(run())
-        assert result.code == 0, f"{arguments}: {result.out}{result.err}"
+        return asyncio.run(run())
+
+    def run(self, *words, stdin=""):
+        """Run a command, require success, and return its output."""
+        result = self.attempt(*words, stdin=stdin)
+        assert result.code == 0, f"{words} in {self.home}: {result.out}{result.err}"
         return result.out
+
+    def is_running(self):
+        status = self.attempt("status", "--output", "json")
+        assert status.code == 0 or "moved its database" in status.out + status.err, status
+        return status.code == 0 and status.json["running"]
 
     def json(self, *words):
         return json.loads(self.run(*words, "--output", "json"))
@@ -101,7 +110,7 @@ class Device:
         flags = ["--listen", "127.0.0.1", "--port", port, no_mdns, *(f"--peer={peer}" for peer in peers)]
         with start(self.build, "-m", "meshnode", "--home", self.home, "up", *flags) as node:
             try:
-                until(lambda: node.poll() is not None or self.json("status")["running"])
+                until(lambda: node.poll() is not None or self.is_running())
                 assert node.poll() is None, "the node did not start"
                 yield f"127.0.0.1:{port}"
             finally:

@@ -12,7 +12,9 @@ from support.verbs import call, done
 
 from compat.builds import FORMATS, RELEASE, TIMEOUT_S, Device, sql, until
 from compat.generate import APP_ROWS, APP_SCHEMA
-from meshnode import Node, backup, open_database, restore
+from meshnode import BusyError, Node, backup, open_database, restore
+from meshnode.home.directory import Home
+from meshnode.node.read_only import open_read_only
 
 pytestmark = pytest.mark.slow
 runs_the_release = pytest.mark.needs("git", "tar")
@@ -53,6 +55,14 @@ def test_unsigned_writes_and_added_tables_survive_the_upgrade(desk):
     done(desk, "put", "notes", "id=put")
     execute(desk / "app.db", "DELETE FROM numbered WHERE id = 3")
     assert_upgraded(desk, EXPECTED | {"notes": [("added",), ("put",)], "numbered": [(1, "new")]})
+
+
+async def test_a_reader_that_the_upgrade_overtakes_is_told_to_try_again(desk):
+    before = Home.load(desk)
+    await asyncio.to_thread(assert_upgraded, desk)
+    with pytest.raises(BusyError, match="try again"):
+        async with open_read_only(before) as node:
+            await node.status()
 
 
 @runs_the_release
