@@ -158,6 +158,11 @@ class Storage:
         assert verifiers is not None
         return _submitted(lambda: verifiers.verify(events, verification))
 
+    def expect_events(self, count: int) -> None:
+        """Prepare to verify a backlog that a peer has announced."""
+        if self._verifiers is not None:
+            self._verifiers.expect(count)
+
     async def write(self, job: Callable[[Engine], T], lane: bytes | None = OWN) -> T:
         """Run a job on the writer thread. Its commits are on disk when this returns.
 

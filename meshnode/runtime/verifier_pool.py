@@ -12,8 +12,9 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
-from queue import LifoQueue
+from queue import Empty, LifoQueue
 from typing import Final
 
 from meshnode.engine.core.keyring import Keyring
@@ -96,6 +97,12 @@ class VerifierPool:
         self._burst += len(events)
         return self._threads.submit(self._verify, events, context)
 
+    def expect(self, events: int) -> None:
+        """Start the workers for a backlog that a peer has announced, so that they load while it prepares to send."""
+        if events >= MANY_EVENTS * len(self._seats):
+            with suppress(RuntimeError):  # already closed
+                self._threads.submit(self._start_all)
+
     def close(self) -> None:
         """Finish pending batches and stop the workers."""
         self._threads.shutdown()
@@ -109,14 +116,31 @@ class VerifierPool:
             process = slot.running
             if process is not None and len(events) >= SOME_EVENTS:
                 return _verify_in_worker(process, events, context)
-            if process is None and self._burst >= MANY_EVENTS and self._now() >= self._usable_from:
-                slot.process = self._start()  # the current batch does not wait for it
+            if self._burst >= MANY_EVENTS:
+                self._fill(slot)  # the current batch does not wait for the worker
         except OSError as error:
             self._give_up(slot, error)
         finally:
             self._free.put(slot)
         with self._local_lock:
             return _verify_locally(events, context)
+
+    def _start_all(self) -> None:
+        slots = []
+        with suppress(Empty):
+            while True:
+                slots.append(self._free.get_nowait())
+        for slot in reversed(slots):
+            self._fill(slot)
+            self._free.put(slot)
+
+    def _fill(self, slot: _Slot) -> None:
+        """Start a worker in a slot that has none, unless one failed recently."""
+        if slot.running is None and self._now() >= self._usable_from:
+            try:
+                slot.process = self._start()
+            except OSError as error:
+                self._give_up(slot, error)
 
     def _give_up(self, slot: _Slot, error: OSError) -> None:
         self._usable_from = self._now() + AGAIN_S

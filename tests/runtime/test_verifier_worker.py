@@ -208,6 +208,16 @@ def test_a_backlog_starts_one_worker_per_core(cores: int, processes: int, rush: 
         assert len(pool.pids) == processes
 
 
+@pytest.mark.parametrize(("announced", "processes"), [(verifier_pool.MANY_EVENTS, 0), (10_000, 2)])
+def test_a_large_announced_backlog_starts_each_worker_once(announced: int, processes: int) -> None:
+    started = []
+    with closing(VerifierPool(lambda: started.append(ordinary()) or started[-1], cores=2)) as pool:
+        pool.expect(announced)
+        pool.expect(announced)
+    assert len(started) == processes
+    pool.expect(announced)  # a late announcement is not an error
+
+
 def test_a_worker_exits_when_the_node_is_killed() -> None:
     """The node cannot stop the worker, so the worker exits on EOF."""
     program = (

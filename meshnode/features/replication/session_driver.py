@@ -204,9 +204,11 @@ class SessionDriver:
     # --- bytes in
 
     def _control(self, data: bytes) -> None:
-        before = self.session.peer_links, self.session.incoming
+        links, incoming = self.session.peer_links, self.session.incoming
         self._execute(self.session.control_untrusted(data, self._now_ms()))
-        if (self.session.peer_links, self.session.incoming) != before:
+        if self.session.incoming > incoming:
+            self._storage.expect_events(self.session.incoming)
+        if (self.session.peer_links, self.session.incoming) != (links, incoming):
             self._hooks.moved(self)  # the peer may now need reports that it used to get directly
         self._apply_backpressure()
 
@@ -294,6 +296,7 @@ class SessionDriver:
                 self.peer,
             )
         )
+        self._spawn(self._report_backlog())  # before the first frame, so that the peer can prepare
         self._say(LogEvent.LINK_UP, address=self.link.remote_address)
         self._hooks.greeted(self, effect)
 
@@ -385,7 +388,7 @@ class SessionDriver:
             pending = await self._storage.read(lambda tx: backlog(tx, self.peer, PATH, wants, now_ms, linked))
         except CorruptStateError:
             return  # the outbound stream reports it
-        events = pending.events_behind if self.session.in_flight else 0
+        events = 0 if self.session.all_sent else pending.events_behind
         if self._backlog_reports.should_report(events):
             self._execute(self.session.pending(events))
 

@@ -1,11 +1,15 @@
 """A receiver learns how much of a large transfer is left (feature `backlog`)."""
 
 import asyncio
+import threading
 
 import pytest
-from support.nodes import PATIENCE_S, TABLE, free_port, loopback, note, pair_of_homes
+from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, loopback, note, pair_of_homes
 
 from meshnode import Node
+from meshnode.engine.delivery import outbox
+from meshnode.limits import BATCH_EVENTS
+from meshnode.testing import LocalMesh
 
 
 @pytest.mark.slow
@@ -23,3 +27,22 @@ async def test_the_receiver_sees_the_backlog_until_it_has_arrived(tmp_path):
             while (await b.peers())[0].incoming:
                 pass
             assert (await b.status()).rows == 3000
+
+
+async def test_the_backlog_is_announced_before_the_first_frame_is_staged(monkeypatch):
+    announced, advance = threading.Event(), outbox.advance
+
+    def slow_advance(context, *arguments, **named):
+        assert context.site != a.storage.engine.context.site or announced.wait(PATIENCE_S)
+        return advance(context, *arguments, **named)
+
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        await add_notes(a, b)
+        await mesh.partition()
+        await a.import_rows(TABLE, [note(number) for number in range(BATCH_EVENTS + 1)])
+        monkeypatch.setattr(outbox, "advance", slow_advance)
+        monkeypatch.setattr(b.storage, "expect_events", lambda _count: announced.set())
+        await mesh.heal()
+        await mesh.wait_synced()
+        assert announced.is_set()
