@@ -5,7 +5,6 @@ SQLite keeps committing to an unlinked WAL without an error, and those commits v
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -47,7 +46,7 @@ class FileGuard:
         self._database = database.resolve()  # as SQLite does to name the WAL
         self._wal = Path(f"{self._database}-wal")
         paths = (self._database, self._wal, Path(f"{self._database}-shm"))
-        self._files = {name: found for name in map(str, paths) if (found := _file_id(name))}  # text is faster to stat
+        self._files = {path: found for path in paths if (found := _file_id(path))}
         self._locks = lock_files(self._database)
         self._closed = False
         for found in self._files.values():
@@ -55,7 +54,7 @@ class FileGuard:
 
     def displaced(self) -> Path | None:
         """Return a path that no longer names the file that the connection has open, or None."""
-        return next((Path(name) for name, opened in self._files.items() if _file_id(name) != opened), None)
+        return next((name for name, opened in self._files.items() if _file_id(name) != opened), None)
 
     def has_orphaned_wal(self) -> bool:
         """Return whether the WAL was separated from its database and no other writer has started a new one."""
@@ -89,9 +88,9 @@ def is_open_database(path: Path) -> bool:
     return _file_id(path) in _open_files
 
 
-def _file_id(path: Path | str) -> _FileId | None:
+def _file_id(path: Path) -> _FileId | None:
     try:
-        status = os.stat(path)
+        status = path.stat()
     except OSError:
         return None
     return status.st_dev, status.st_ino
