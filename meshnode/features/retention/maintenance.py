@@ -66,20 +66,20 @@ async def finish_erasure(storage: Storage) -> None:
 
 async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
     """After each purge of revoked events, start recovering the history that it needs. Runs until cancelled."""
-    followed = 0
+    followed = None  # a snapshot is replaced when the membership changes or the store is reopened
 
     def is_due() -> bool:
         context = storage.engine.context
-        return context.generation != followed and not context.pending.purge
+        return context.snapshot is not followed and not context.pending.purge
 
     while True:
         await storage.changed.until(is_due)
-        generation = storage.engine.context.generation
+        snapshot = storage.engine.context.snapshot
         try:
             if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
                 await ask()
                 offer()
-                followed = generation
+                followed = snapshot
         except MeshError as error:
             log_deferred("requesting history after a purge", error)
             await asyncio.sleep(RETRY_S)
