@@ -130,9 +130,12 @@ class VerifierPool:
         with suppress(Empty):
             while True:
                 slots.append(self._free.get_nowait())
-        for slot in reversed(slots):
-            self._fill(slot)
-            self._free.put(slot)
+        try:
+            for slot in slots:
+                self._fill(slot)
+        finally:
+            for slot in reversed(slots):
+                self._free.put(slot)
 
     def _fill(self, slot: _Slot) -> None:
         """Start a worker in a slot that has none, unless one failed recently."""

@@ -211,7 +211,12 @@ def test_a_backlog_starts_one_worker_per_core(cores: int, processes: int, rush: 
 @pytest.mark.parametrize(("announced", "processes"), [(verifier_pool.MANY_EVENTS, 0), (10_000, 2)])
 def test_a_large_announced_backlog_starts_each_worker_once(announced: int, processes: int) -> None:
     started = []
-    with closing(VerifierPool(lambda: started.append(ordinary()) or started[-1], cores=2)) as pool:
+
+    def start() -> VerifierProcess:
+        started.append(process := ordinary())
+        return process
+
+    with closing(VerifierPool(start, cores=2)) as pool:
         pool.expect(announced)
         pool.expect(announced)
     assert len(started) == processes
