@@ -230,7 +230,7 @@ class Storage:
                 answer.set_exception(error)
             return
         result, surfaced = done.result()
-        self.changed.ring()  # first, so that subscribers do not wait for the job's ack to be sent
+        self.changed.ring()  # first, so that subscribers do not wait while a received frame is acknowledged
         if not answer.cancelled():
             answer.set_result(result)
         assert self._writer is not None

@@ -114,6 +114,11 @@ class Sender:
         """Whether there are no staged frames and no pending or running jobs."""
         return not (self._busy or self._unsettled or self._acks or self._stage or self._opening)
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether frames await an ack, or are about to be staged."""
+        return bool(self._unsettled) or not (self.idle or self._held or self._stopped)
+
     def next_timer(self) -> int | None:
         """Return when `pump` must next be called if no input arrives."""
         if self._busy or self._held or not self._greeted:

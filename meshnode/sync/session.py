@@ -125,9 +125,9 @@ class Session:
         return self._sender.in_flight if self._sender else 0
 
     @property
-    def all_sent(self) -> bool:
-        """Whether no frames are being staged or are waiting for an ack."""
-        return self._sender is None or self._sender.idle
+    def is_sending(self) -> bool:
+        """Whether frames await an ack, or are about to be staged."""
+        return self._sender is not None and self._sender.is_sending
 
     @property
     def next_inbound(self) -> int:

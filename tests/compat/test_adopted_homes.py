@@ -57,7 +57,7 @@ def test_unsigned_writes_and_added_tables_survive_the_upgrade(desk):
     assert_upgraded(desk, EXPECTED | {"notes": [("added",), ("put",)], "numbered": [(1, "new")]})
 
 
-async def test_a_reader_that_the_upgrade_overtakes_is_told_to_try_again(desk):
+async def test_a_read_during_the_move_of_the_store_is_told_to_try_again(desk):
     before = Home.load(desk)
     await asyncio.to_thread(assert_upgraded, desk)
     with pytest.raises(BusyError, match="try again"):

@@ -48,7 +48,7 @@ class BlobExchange:
         self._sourceless: dict[Blob, float] = {}  # since this time of the event loop
 
     def start(self) -> None:
-        """Start watching the blobs, including those that cannot be had."""
+        """Start watching for changed and unavailable blobs."""
         self._tasks.spawn(self._watch())
         self._tasks.spawn(self._repeat(self._mark_unavailable))
 
@@ -56,13 +56,13 @@ class BlobExchange:
         """Stop all transfers."""
         await self._tasks.stop()
 
-    def connected(self, link: Link, offered: PeerFilter, all_sent: Callable[[], bool]) -> None:
+    def connected(self, link: Link, offered: PeerFilter, sends_rows: Callable[[], bool]) -> None:
         """Start the tasks of a link whose hello has arrived. They end with the link.
 
-        Transfers pause while a local write is queued, or until `all_sent` says that the peer has the events.
+        Transfers pause while a local write is queued, and while `sends_rows` is true.
         """
         link.allow_streams(FEATURE_BLOBS in offered.features)
-        pacer = Pacer(self._storage.changed, lambda: all_sent() and not self._storage.jobs_waiting()[0])
+        pacer = Pacer(self._storage.changed, lambda: not (sends_rows() or self._storage.jobs_waiting()[0]))
         self._tasks.spawn(self._run(link, offered, pacer))
 
     async def _run(self, link: Link, offered: PeerFilter, pacer: Pacer) -> None:
@@ -111,7 +111,7 @@ class BlobExchange:
         await self._changed.until(partial(self._differs_from, version))
 
     async def _watch(self) -> None:
-        """Pass on the changes to blobs, so that other writes cost the same however many links there are."""
+        """Notify the blob tasks of blob changes only, so that other writes do not wake a task per link."""
         while True:
             version = self._version()  # read first, because the writer thread may change it at any moment
             self._changed.ring()

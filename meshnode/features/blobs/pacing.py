@@ -25,12 +25,13 @@ class Pacer:
         self._rows_delivered = rows_delivered
         self._runs_until = 0.0  # a time of the event loop
 
-    async def give_way(self) -> None:
-        """Wait for the rows that are on their way, unless it is the transfer's turn."""
+    async def pause_for_rows(self) -> None:
+        """Wait until the peer has acknowledged the rows, unless it is the transfer's turn."""
         now = asyncio.get_running_loop().time
         if self._rows_delivered() or (begun := now()) < self._runs_until:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(LONGEST_PAUSE_S):
                 await self._changed.until(self._rows_delivered)
-        self._runs_until = now() + min(now() - begun, LONGEST_PAUSE_S) * RUN_PER_PAUSE
+        turn_s = min(now() - begun, LONGEST_PAUSE_S) * RUN_PER_PAUSE
+        self._runs_until = max(self._runs_until, now() + turn_s)  # sending and receiving may both have paused

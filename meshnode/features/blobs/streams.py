@@ -24,7 +24,7 @@ async def send(stream: SideStream, data: bytes, pacer: Pacer | None = None) -> N
     await stream.write(len(data).to_bytes(PREFIX_BYTES) + data[:_PIECE_BYTES])
     for start in range(_PIECE_BYTES, len(data), _PIECE_BYTES):
         if pacer is not None:
-            await pacer.give_way()
+            await pacer.pause_for_rows()
         await stream.write(data[start : start + _PIECE_BYTES])
 
 
@@ -41,10 +41,11 @@ async def receive_untrusted(
 async def _read_exactly(
     stream: SideStream, count: int, deadline: asyncio.Timeout | None, pacer: Pacer | None = None
 ) -> bytes:
-    pieces, loop = [], asyncio.get_running_loop()
+    pieces: list[bytes] = []
+    loop = asyncio.get_running_loop()
     while count:
         if pacer is not None and pieces:
-            await pacer.give_way()  # flow control then pauses the sender
+            await pacer.pause_for_rows()  # flow control then pauses the sender
         if not (piece := await stream.read(count)):
             raise TransportError("the blob stream ended")
         pieces.append(piece)

@@ -369,7 +369,7 @@ class Network:
         self._peer_states[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
         self._broadcast_links()
         self._reports.connected(driver)
-        self._blobs.connected(driver.link, driver.offered, lambda: driver.session.all_sent)
+        self._blobs.connected(driver.link, driver.offered, lambda: driver.session.is_sending)
         if FEATURE_IROH in greeted.features:
             self._iroh_directory.connected(driver)
         self._moved(driver)

@@ -296,7 +296,7 @@ class SessionDriver:
                 self.peer,
             )
         )
-        self._spawn(self._report_backlog())  # before the first frame, so that the peer can prepare
+        self._spawn(self._report_backlog())  # staging can take a while, and the peer can prepare meanwhile
         self._say(LogEvent.LINK_UP, address=self.link.remote_address)
         self._hooks.greeted(self, effect)
 
@@ -383,12 +383,15 @@ class SessionDriver:
             await self._report_backlog()
 
     async def _report_backlog(self) -> None:
-        wants, linked, now_ms = self.offered.scope.contains, self.session.peer_links or (), self._now_ms()
+        wants, now_ms, context = self.offered.scope.contains, self._now_ms(), self._storage.engine.context
+        # Until the peer lists its connections, assume that it has the relayed events from their authors.
+        others = frozenset(context.membership.by_site) - {context.site}
+        linked = others if self.session.peer_links is None else self.session.peer_links
         try:
             pending = await self._storage.read(lambda tx: backlog(tx, self.peer, PATH, wants, now_ms, linked))
         except CorruptStateError:
             return  # the outbound stream reports it
-        events = 0 if self.session.all_sent else pending.events_behind
+        events = pending.events_behind if self.session.is_sending else 0
         if self._backlog_reports.should_report(events):
             self._execute(self.session.pending(events))
 

@@ -3,16 +3,20 @@
 import asyncio
 
 import pytest
+from support.blobs import Note, data, notes
+from support.nodes import PATIENCE_S
 
 from meshnode.features.blobs import pacing
 from meshnode.features.blobs.pacing import Pacer
+from meshnode.limits import MIB
+from meshnode.testing import LocalMesh
 from meshnode.util.notifier import ChangeNotifier
 
 
-async def is_paused(giving_way):
+async def is_paused(pausing):
     for _ in range(5):
         await asyncio.sleep(0)
-    return not giving_way.done()
+    return not pausing.done()
 
 
 @pytest.fixture
@@ -27,21 +31,37 @@ async def clock(monkeypatch):
 async def test_a_pause_lasts_until_the_rows_are_delivered(clock):
     changed, rows = ChangeNotifier(), []
     pacer = Pacer(changed, lambda: not rows)
-    assert not await is_paused(asyncio.ensure_future(pacer.give_way()))
+    assert not await is_paused(asyncio.ensure_future(pacer.pause_for_rows()))
     rows.append("row")
-    giving_way = asyncio.ensure_future(pacer.give_way())
+    pausing = asyncio.ensure_future(pacer.pause_for_rows())
     changed.ring()
-    assert await is_paused(giving_way)
+    assert await is_paused(pausing)
     rows.clear()
     changed.ring()
-    assert not await is_paused(giving_way)
+    assert not await is_paused(pausing)
 
 
 async def test_constant_writes_leave_three_quarters_of_the_time_to_the_transfer(clock):
-    pacer, paused, giving_way = Pacer(ChangeNotifier(), lambda: False), 0, None
+    pacer, paused, pausing = Pacer(ChangeNotifier(), lambda: False), 0, None
     for _ in range(400):
-        if giving_way is None or giving_way.done():
-            giving_way = asyncio.ensure_future(pacer.give_way())
-        paused += await is_paused(giving_way)
+        if pausing is None or pausing.done():
+            pausing = asyncio.ensure_future(pacer.pause_for_rows())
+        paused += await is_paused(pausing)
         clock[0] += pacing.LONGEST_PAUSE_S / 20
     assert paused == pytest.approx(100, abs=10)
+
+
+async def test_both_ends_of_a_transfer_are_paced_by_their_own_rows(monkeypatch):
+    pacers, pause = set(), Pacer.pause_for_rows
+    monkeypatch.setattr(Pacer, "pause_for_rows", lambda pacer: pacers.add(pacer) or pause(pacer))
+    async with LocalMesh() as mesh:
+        ours, theirs = await notes(*mesh)
+        await ours.upsert(Note("1", data=data(1, 3 * MIB)))
+        await mesh.wait_synced()
+        assert len(pacers) == 2
+        for node, table in zip(mesh, (ours, theirs), strict=True):
+            (pacer,) = (each for each in pacers if each._changed is node.storage.changed)
+            await table.upsert(Note(node.config.name))
+            assert not pacer._rows_delivered()
+            async with asyncio.timeout(PATIENCE_S):
+                await node.storage.changed.until(pacer._rows_delivered)

@@ -9,6 +9,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, loopback, not
 from meshnode import Node
 from meshnode.engine.delivery import outbox
 from meshnode.limits import BATCH_EVENTS
+from meshnode.sync.sender import Sender
 from meshnode.testing import LocalMesh
 
 
@@ -29,7 +30,7 @@ async def test_the_receiver_sees_the_backlog_until_it_has_arrived(tmp_path):
             assert (await b.status()).rows == 3000
 
 
-async def test_the_backlog_is_announced_before_the_first_frame_is_staged(monkeypatch):
+async def test_the_backlog_is_announced_without_waiting_for_the_first_frame(monkeypatch):
     announced, advance = threading.Event(), outbox.advance
 
     def slow_advance(context, *arguments, **named):
@@ -46,3 +47,12 @@ async def test_the_backlog_is_announced_before_the_first_frame_is_staged(monkeyp
         await mesh.heal()
         await mesh.wait_synced()
         assert announced.is_set()
+
+
+@pytest.mark.parametrize("suspend", [lambda sender: sender.hold(True, 0), Sender.stop], ids=["held", "stopped"])
+def test_a_suspended_stream_has_no_transfer_to_announce(suspend):
+    sender = Sender(None, ())
+    sender.greeted(None, 0)
+    assert sender.is_sending
+    suspend(sender)
+    assert not sender.is_sending
