@@ -61,7 +61,7 @@ async def test_both_ends_of_a_transfer_are_paced_by_their_own_rows(monkeypatch):
         assert len(pacers) == 2
         for node, table in zip(mesh, (ours, theirs), strict=True):
             (pacer,) = (each for each in pacers if each._changed is node.storage.changed)
-            await table.upsert(Note(node.config.name))
+            await table.upsert(Note(node.storage.engine.context.site.hex()))
             assert not pacer._rows_delivered()
             async with asyncio.timeout(PATIENCE_S):
                 await node.storage.changed.until(pacer._rows_delivered)
