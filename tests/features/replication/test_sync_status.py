@@ -14,6 +14,7 @@ from meshnode import Node, join
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.runtime.engine import Engine
 from meshnode.store.log import removed_ranges
+from meshnode.sync.sender import Sender
 
 
 @asynccontextmanager
@@ -136,7 +137,7 @@ async def test_a_sync_request_fetches_missing_events_immediately(tmp_path: Path)
         assert (await b.sync_state())[0].asked == []
 
 
-async def test_a_stalled_stream_is_reported_and_resumes_after_repair(tmp_path: Path) -> None:
+async def test_a_stalled_stream_is_reported_and_resumes_after_repair(tmp_path: Path, monkeypatch) -> None:
     async with two_nodes(tmp_path) as (a, b):
         newest = "position = (SELECT max(position) FROM meshnode_log)"
         await b.set_online(False)
@@ -161,6 +162,13 @@ async def test_a_stalled_stream_is_reported_and_resumes_after_repair(tmp_path: P
         await until(a, noticed)
         behind = await a.wait(timeout_s=0)
         assert "log position" in behind.behind[0].reason
+        await b.set_online(False)
+        await unlinked(a)
+        with monkeypatch.context() as patch:  # the new connection has not tried to send yet
+            patch.setattr(Sender, "pump", lambda *_: [])
+            await b.set_online(True)
+            await linked(a, b)
+            assert (await a.peers())[0].stuck
         await b.import_rows(TABLE, [note(4)])
 
         async def arrived() -> bool:
