@@ -50,13 +50,14 @@ from meshnode.sync.effects import (
     SendEvents,
 )
 from meshnode.sync.session import Session
+from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import CompareFrame, IrohRecords, Progress
 from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupName, PeerWatermark
 
 NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
 WATERMARK_PAUSE_S = 10.0  # minimum interval between writes of a peer's watermarks; memory is updated immediately
-_CLOCK_STEP_S = 0.001  # the resolution of a session's clock
+_CLOCK_RESOLUTION_S = 0.001  # a session's times are whole milliseconds
 
 logger = logging.getLogger("meshnode.node")
 
@@ -129,7 +130,7 @@ class SessionDriver:
         self._link_closed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._unstarted_tasks = 0  # later jobs must not reach the writer before theirs
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = EarliestTimer(self._tick, _CLOCK_RESOLUTION_S)
         self._deadline: asyncio.TimerHandle | None = None
         self._started = False
         link.on_control = self._control
@@ -225,9 +226,9 @@ class SessionDriver:
             self.link.resume()
 
     def _closed(self, code: CloseCode | None, reason: str, local: bool) -> None:
-        for timer in (self._timer, self._deadline):
-            if timer is not None:
-                timer.cancel()
+        self._timer.cancel()
+        if self._deadline is not None:
+            self._deadline.cancel()
         self._link_closed.set()
         self.session.send_bye(code or CloseCode.DONE, reason)  # stops running jobs from producing further effects
         self._ahead.begin(())
@@ -486,19 +487,11 @@ class SessionDriver:
             self.link.close(CloseCode.PROTOCOL_ERROR, f"no hello within {HANDSHAKE_S:g} s")
 
     def _set_timer(self) -> None:
-        """Set the timer unless an earlier one exists. A spurious tick is cheaper than rescheduling every time."""
-        due, loop = self.session.next_timer(), asyncio.get_running_loop()
-        if due is None or self.link.closed:
-            return
-        at = loop.time() + max(0.0, (due - self._now_ms()) / 1000)
-        if self._timer is not None:
-            if self._timer.when() <= at + _CLOCK_STEP_S:
-                return
-            self._timer.cancel()
-        self._timer = loop.call_at(at, self._tick)
+        due = self.session.next_timer()
+        if due is not None and not self.link.closed:
+            self._timer.set(asyncio.get_running_loop().time() + max(0.0, (due - self._now_ms()) / 1000))
 
     def _tick(self) -> None:
-        self._timer = None
         self._execute(self.session.timer(self._now_ms()))
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:

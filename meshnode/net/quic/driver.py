@@ -11,6 +11,7 @@ from aioquic.quic.packet import QuicErrorCode, QuicFrameType
 from meshnode.net.quic.aioquic_private import MutualConnection
 from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
+from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
 
 _TIMER_SLACK_S = 0.0005  # a loop's timer may fire that much early
@@ -35,7 +36,7 @@ class Driver:
         self._wake = wake
         self._broken = broken
         self._loop = asyncio.get_running_loop()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = EarliestTimer(self._fired)
         self._close_flight: list[Datagram] = []
         self._after_close = 0
         self._stopped = False
@@ -76,9 +77,7 @@ class Driver:
         """Stop transmitting and cancel the timer."""
         self._stopped = True
         self._close_flight = []
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def _repeat_close(self) -> None:
         """Resend the close, with exponential backoff, to a peer that keeps sending (RFC 9000 §10.2.1)."""
@@ -87,18 +86,12 @@ class Driver:
             self._send(self._close_flight)
 
     def _arm(self) -> None:
-        """Set the timer unless an earlier one exists. A spurious firing is cheaper than rescheduling every time."""
-        at = self._quic.get_timer()
-        if self._timer is not None:
-            if at is not None and self._timer.when() <= at:
-                return
+        if (at := self._quic.get_timer()) is None:
             self._timer.cancel()
-            self._timer = None
-        if at is not None:
-            self._timer = self._loop.call_at(at, self._fired)
+        else:
+            self._timer.set(at)
 
     def _fired(self) -> None:
-        self._timer = None
         at = self._quic.get_timer()
         if at is None:
             return
