@@ -145,8 +145,7 @@ class SideStreams:
 
     async def open(self) -> QuicSideStream:
         """Open a stream once the peer's stream limit allows it."""
-        while self._ending is None and not self._quic.may_open(self._next_id):
-            await self._changed.listen().wait()
+        await self._changed.until(lambda: self._ending is not None or self._quic.may_open(self._next_id))
         if self._ending is not None:
             raise closed_error(self._ending)
         stream_id, self._next_id = self._next_id, self._next_id + 4
