@@ -50,7 +50,7 @@ def _ordered_keys(value: dict[Any, Any]) -> list[Any]:
     """Sort a map's keys. With one key type per map, all canonical CBOR orderings agree (profile §2)."""
     kinds = set(map(type, value))
     if kinds <= {str}:
-        return sorted(sorted(value), key=len) if "".join(value).isascii() else sorted(value, key=text_order)
+        return sorted(value, key=text_order)
     if kinds == {bytes}:
         return sorted(value, key=_bytes_order)
     if kinds == {int} and min(value) >= 0 and max(value) < _UNSIGNED_END:

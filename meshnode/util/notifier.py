@@ -45,9 +45,6 @@ class ChangeNotifier:
     @staticmethod
     async def wait(event: asyncio.Event, seconds: float | None) -> None:
         """Wait up to `seconds` for an event, such as one from `listen`."""
-        if seconds is None:
-            await event.wait()
-            return
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await event.wait()
