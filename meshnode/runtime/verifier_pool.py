@@ -117,7 +117,7 @@ class VerifierPool:
             if process is not None and len(events) >= SOME_EVENTS:
                 return _verify_in_worker(process, events, context)
             if self._burst >= MANY_EVENTS:
-                self._fill(slot)  # the current batch does not wait for the worker
+                self._start_worker(slot)  # the current batch does not wait for the worker
         except OSError as error:
             self._give_up(slot, error)
         finally:
@@ -132,12 +132,12 @@ class VerifierPool:
                 slots.append(self._free.get_nowait())
         try:
             for slot in slots:
-                self._fill(slot)
+                self._start_worker(slot)
         finally:
             for slot in reversed(slots):
                 self._free.put(slot)
 
-    def _fill(self, slot: _Slot) -> None:
+    def _start_worker(self, slot: _Slot) -> None:
         """Start a worker in a slot that has none, unless one failed recently."""
         if slot.running is None and self._now() >= self._usable_from:
             try:

@@ -149,7 +149,7 @@ class FrameStager:
         """Stage new own events as live frames, unless the cursor will reach them soon."""
         end = self._context.next_position - 1
         if end - self.cursor <= LIVE_BACKLOG and not self._has_many_resends():
-            return
+            return  # without a backlog, an ordinary write need not search for live events
         positions = (
             pending_live_positions(self._context, self._tx, max(ahead.after, self.cursor)) if ahead.after < end else []
         )

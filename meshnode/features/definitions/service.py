@@ -62,6 +62,7 @@ class DefinitionService:
         return self._done is None or self._known_inputs() != seen
 
     def _known_inputs(self) -> tuple[object, ...]:
+        """Return the inputs as the writer last saw them, without a query."""
         return self._inputs(self._runtime.storage.engine.context.schema.version)
 
     def _inputs(self, schema_version: int) -> tuple[object, ...]:
