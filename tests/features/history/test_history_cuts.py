@@ -126,6 +126,15 @@ async def written_twice(node):
     return then
 
 
+async def stream_passed(sender, receiver):
+    """Wait until the stream has passed every event so far. Sync alone does not wait for events that it skips."""
+    for node in (sender, receiver):
+        await node.add_table("markers", {"id": "TEXT"}, {"title": "TEXT"})
+    await sender.put("markers", KEY, {"title": "last"})
+    await until(receiver, lambda: receiver.rows("markers"))
+    assert (await sender.wait(timeout_s=PATIENCE_S)).complete
+
+
 async def rehydrated(node, then):
     await node.rehydrate(TABLE)
 
@@ -150,7 +159,7 @@ async def test_a_table_that_is_shared_later_lacks_its_history_until_it_is_rehydr
     async with connected(tmp_path) as (a, b):
         await (a if late == "sender" else b).classify(TABLE, "private")
         then = await written_twice(a)
-        await a.wait(timeout_s=PATIENCE_S)
+        await stream_passed(a, b)
         await (a if late == "sender" else b).classify(TABLE, "shared")
         await until(b, lambda: rows(b))
         await synced(a, b)
