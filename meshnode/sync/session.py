@@ -109,8 +109,8 @@ class Session:
         self._received_watermarks = ReceivedWatermarks()
         self.incoming = 0
         """The number of events that the peer last said it has yet to deliver."""
-        self.stopped = ""
-        """Why the outbound stream is stopped, or "" if it is running (NEOTH commit contract)."""
+        self.stopped: str | None = None
+        """Why the outbound stream is stopped (NEOTH commit contract), "" if it is running, or None if not yet tried."""
 
     # --- State.
 

@@ -366,9 +366,8 @@ class Network:
         self._unknown_to.discard(driver.peer)
         if not driver.link.opened_by_us and driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
-        # A stall outlasts its connection, and is reported until the stream advances again.
-        driver.session.stopped = driver.session.stopped or self._peer_states.get(driver.peer, PeerState()).stopped
-        self._peer_states[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
+        before = self._peer_states.get(driver.peer, PeerState())
+        self._peer_states[driver.peer] = live_peer_state(driver, replace(before, newest=hello.max_hlc.get(driver.peer)))
         self._broadcast_links()
         self._reports.connected(driver)
         self._blobs.connected(driver.link, driver.offered, lambda: driver.session.is_sending)

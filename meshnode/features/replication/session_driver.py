@@ -531,6 +531,6 @@ def live_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
         awaits_backlog=driver.session.awaits_backlog,
         offered=driver.offered if greeted else None,
         links=driver.session.peer_links or frozenset(),
-        stopped=driver.session.stopped or ("" if greeted else before.stopped),
+        stopped=before.stopped if driver.session.stopped is None else driver.session.stopped,  # outlasts a connection
         incoming=driver.session.incoming,
     )
