@@ -52,7 +52,7 @@ from meshnode.sync.effects import (
 from meshnode.sync.session import Session
 from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.wire.frames import CompareFrame, IrohRecords, Progress
+from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
 from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupName, PeerWatermark
 
 NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
@@ -384,6 +384,8 @@ class SessionDriver:
             await self._report_backlog()
 
     async def _report_backlog(self) -> None:
+        if FEATURE_BACKLOG not in self.offered.features:
+            return
         wants, now_ms, context = self.offered.scope.contains, self._now_ms(), self._storage.engine.context
         # Until the peer lists its connections, assume that it has the relayed events from their authors.
         others = frozenset(context.membership.by_site) - {context.site}
