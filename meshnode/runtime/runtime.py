@@ -113,7 +113,7 @@ class Runtime:
         else:
             written.add_done_callback(self._on_written)
         result = await (written if is_next else shielded(written))  # a cancelled caller's write must still be sent
-        await asyncio.sleep(0)  # let connections send before the caller continues
+        await asyncio.sleep(0)  # let sessions take the staged frames before the caller continues
         await self.files.flush()
         return result
 
