@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
 from msgspec.structs import replace
 
+from meshnode.codec import cbor
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move
 from meshnode.features.adoption.file import app_file, id_blocks, ledgers, schema, setup, writer
@@ -19,8 +21,12 @@ from meshnode.features.adoption.session import FileChangedError, Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
+
+AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
+AWAITS_CONTENT: Final = "its rows are not signed until the large values of the mesh's matching rows have arrived"
 
 
 class Preparation:
@@ -84,14 +90,19 @@ class Preparation:
         self._install(db, catalog, numbered, None if expected else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
-    def has_caught_up(self, db: sqlite3.Connection) -> bool:
-        """Return whether the file's existing rows may be matched with the store now."""
+    def delay_matching(self, db: sqlite3.Connection) -> str:
+        """Return why the file's existing rows may not be matched with the store yet, or an empty string."""
         session = self._session
-        matching = [table.app for table in session.tables if session.bindings[table.no].scan is Scan.MATCH]
-        if not any(app_file.has_rows(db, table) for table in matching):
-            return True
-        if not session.host.caught_up():
-            return False
+        if not session.state.awaits_peer and session.state.existing in (Existing.COPY, Existing.CURRENT):
+            return ""  # the store has merged everything that this file has ever shown
+        matching = (table for table in session.tables if session.bindings[table.no].scan is Scan.MATCH)
+        tables = [table for table in matching if app_file.has_rows(db, table.app)]
+        if tables and session.state.awaits_peer and not session.host.caught_up():
+            return AWAITS_PEER
+        if any(self._may_have_waiting_row(db, table) for table in tables):
+            return AWAITS_CONTENT
+        if not (tables and session.state.awaits_peer):
+            return ""
 
         def job(_workspace: Workspace, state: FileState) -> None:
             state.awaits_peer = False
@@ -100,6 +111,15 @@ class Preparation:
 
         session.update(job)
         raise FileChangedError  # the mesh may have turned out to use another key form
+
+    def _may_have_waiting_row(self, db: sqlite3.Connection, table: BoundTable) -> bool:
+        """Return whether a row of the file may match one that waits for content, and so would pass for a new one."""
+        session = self._session
+        waiting = session.run(lambda workspace: waiting_rows.keys(workspace.tx, table.no))
+        if session.state.existing is Existing.MERGE:  # rows also match by their unique values
+            return bool(waiting)
+        keys: Iterator[Any] = map(cbor.load_untrusted, waiting)  # validated when they were stored
+        return any(app_file.read_row(db, table.app, [key.get(name) for name in table.app.key_names]) for key in keys)
 
     def _is_migrating(self, db: sqlite3.Connection, catalog: Catalog) -> bool:
         """Return whether the application has changed the schema or the version since the last round."""
