@@ -1,7 +1,11 @@
 """Large values in adopted files. The test decides when their content arrives."""
 
+import pytest
 from support.blobs import data, stall, supply
-from support.working_copies import adopted, open_conflicts, sync
+from support.working_copies import adopted, agreed, devices, open_conflicts, sync
+
+from meshnode.features.adoption.preparation import AWAITS_CONTENT
+from meshnode.store.tables.adopted_files import Existing
 
 SCHEMA = "CREATE TABLE t(id TEXT PRIMARY KEY, name, data); CREATE TABLE log(id TEXT PRIMARY KEY)"
 
@@ -72,3 +76,85 @@ def test_a_large_value_survives_a_renamed_column_and_a_rebuilt_table(tmp_path):
     supply(b.bench.engine, data(1))
     sync(a, b)
     assert a.query("SELECT body FROM t") == b.query("SELECT body FROM t") == [(data(1),)]
+
+
+def newcomer(tmp_path, schema, theirs, ours, **request):
+    """Return a device with a large value, and one that adopts its own rows while that value is missing."""
+    a, b = devices(tmp_path)
+    for device, statements in ((a, theirs), (b, ours)):
+        device.do(schema)
+        write(device, data(1), *statements)
+    a.adopt()
+    b.receive(a)
+    b.adopt(**request)
+    stall(b.bench.engine, data(1))
+    sync(a, b)
+    return a, b
+
+
+@pytest.mark.parametrize("key", ["TEXT", "INTEGER"])
+def test_an_older_copy_does_not_replace_a_row_whose_content_is_on_its_way(tmp_path, key):
+    schema = f"CREATE TABLE t(id {key} PRIMARY KEY, name, data)"
+    theirs, ours = ["INSERT INTO t VALUES(1, 'new', ?)"], ["INSERT INTO t VALUES(1, 'old', 'small')"]
+    a, b = newcomer(tmp_path, schema, theirs, ours, existing=Existing.COPY)
+    assert (b.signed(), b.settle()) == ([], AWAITS_CONTENT)
+    supply(b.bench.engine, data(1))
+    assert agreed((a, b), "SELECT name, data FROM t") == [("new", data(1))]
+
+
+def test_an_unrelated_file_is_merged_with_the_rows_whose_content_is_on_its_way(tmp_path):
+    schema = "CREATE TABLE t(id INTEGER PRIMARY KEY, name UNIQUE, data)"
+    theirs = ["INSERT INTO t VALUES(1, 'theirs', ?), (2, 'both', ?)"]
+    ours = ["INSERT INTO t VALUES(1, 'ours', NULL), (3, 'both', NULL)"]
+    a, b = newcomer(tmp_path, schema, theirs, ours, existing=Existing.MERGE)
+    supply(b.bench.engine, data(1))
+    assert agreed((a, b), "SELECT name FROM t ORDER BY 1") == [("both",), ("ours",), ("theirs",)]
+    assert open_conflicts(a) == []
+
+
+def test_missing_content_does_not_delay_the_adoption_of_other_rows(tmp_path):
+    a, _ = newcomer(tmp_path, SCHEMA, ["INSERT INTO t VALUES('x', 'n', ?)"], ["INSERT INTO t VALUES('y', 'n', 1)"])
+    assert a.query("SELECT id FROM t ORDER BY 1") == [("x",), ("y",)]
+
+
+FAMILY = """
+    CREATE TABLE album(id {key} PRIMARY KEY, cover);
+    CREATE TABLE photo(id {key} PRIMARY KEY, album REFERENCES album ON DELETE {action}, data);
+    CREATE TABLE tag(id {key} PRIMARY KEY, photo REFERENCES photo ON DELETE {action});
+    CREATE TABLE log(id TEXT PRIMARY KEY)
+"""
+FAMILY_ROWS = (
+    "INSERT INTO album VALUES(1, NULL); INSERT INTO photo VALUES(1, '1', NULL); INSERT INTO tag VALUES(1, '1')"
+)
+
+
+def family(device):
+    return [device.query(f"SELECT * FROM {name} ORDER BY 1") for name in ("album", "photo", "tag")]
+
+
+@pytest.mark.parametrize(("key", "action"), [("INTEGER", "SET NULL"), ("TEXT", "CASCADE"), ("INTEGER", "NO ACTION")])
+@pytest.mark.parametrize(
+    "statements",
+    [
+        (
+            "INSERT INTO album VALUES(2, ?)",
+            "INSERT INTO photo VALUES(2, '2', NULL)",
+            "INSERT INTO tag VALUES(2, '2')",
+            "UPDATE photo SET album = '2' WHERE id = 1",
+        ),
+        ("UPDATE photo SET album = NULL, data = ?", "DELETE FROM album"),
+    ],
+    ids=["children of a waiting parent", "former parent of a waiting child"],
+)
+def test_rows_that_depend_on_stalled_content_stay_as_they_were(tmp_path, key, action, statements):
+    b, a = adopted(tmp_path, FAMILY.format(key=key, action=action), FAMILY_ROWS)
+    before = family(b)
+    write(a, data(1), *statements, "INSERT INTO log VALUES('unrelated')")
+    written = family(a)
+    sync(a, b)
+    stall(b.bench.engine, data(1))
+    sync(a, b)
+    assert (family(b), b.query("SELECT * FROM log"), b.conflicts()) == (before, [("unrelated",)], [])
+    supply(b.bench.engine, data(1))
+    sync(a, b)
+    assert (family(a), family(b), a.conflicts() + b.conflicts()) == (written, written, [])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from meshnode.features.adoption.sync.content_waits import ContentWaits
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.model.changeset import mark_of
@@ -41,12 +42,12 @@ def next_batch(workspace: Workspace) -> Batch:
         for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1)
     }
     rows: dict[RowId, None] = {}
-    more = False
+    more, waits = False, ContentWaits(workspace)
     for row in pending_rows.of_file(tx, workspace.file_no):
-        if row not in delayed and row not in rows:
+        if row not in delayed and row not in rows and not waits.holds(row):
             if more := len(rows) >= BATCH_ROWS or size >= BATCH_BYTES:
                 break
-            taken = _connected(workspace, [row], [], seen)
+            taken = {each: None for each in _connected(workspace, [row], [], seen) if not waits.holds(each)}
             size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
             rows.update(taken)
     sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"
