@@ -4,6 +4,7 @@ import pytest
 from support.blobs import data, stall, supply
 from support.working_copies import adopted, agreed, devices, open_conflicts, sync
 
+from meshnode.errors import UsageError
 from meshnode.features.adoption.preparation import AWAITS_CONTENT
 from meshnode.store.tables.adopted_files import Existing
 
@@ -158,3 +159,29 @@ def test_rows_that_depend_on_stalled_content_stay_as_they_were(tmp_path, key, ac
     supply(b.bench.engine, data(1))
     sync(a, b)
     assert (family(a), family(b), a.conflicts() + b.conflicts()) == (written, written, [])
+
+
+def test_a_deleted_parent_comes_back_once_its_content_has_arrived(tmp_path):
+    a, b = adopted(tmp_path, FAMILY.format(key="TEXT", action="NO ACTION"), "INSERT INTO album VALUES('1', 'small')")
+    write(a, data(1), "UPDATE album SET cover = ?")
+    a.settle()
+    a.do("DELETE FROM album")
+    b.do("INSERT INTO photo VALUES('1', '1', NULL)")
+    sync(a, b)
+    supply(b.bench.engine, data(1))
+    assert agreed((a, b), "SELECT cover FROM album JOIN photo ON album = album.id") == [(data(1),)]
+
+
+def test_a_conflict_stays_open_if_its_row_cannot_come_back_yet(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA, "INSERT INTO t VALUES('x', 'old', 'small')")
+    write(a, data(1), "UPDATE t SET data = ?")
+    a.settle()
+    a.do("DELETE FROM t")
+    b.do("UPDATE t SET name = 'edited'")
+    sync(a, b)
+    (conflict,) = b.conflicts()
+    with pytest.raises(UsageError, match="has not arrived"):
+        b.resolve(conflict, first=True)
+    supply(b.bench.engine, data(1))
+    b.resolve(*b.conflicts(), first=True)
+    assert agreed((a, b), "SELECT * FROM t") == [("x", "edited", data(1))]

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write
+from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
@@ -26,6 +27,10 @@ from meshnode.model.tokens import without_internal
 from meshnode.store.log import removed_ranges, watermarks
 from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.pending_rows import RowId
+
+
+class MissingContentError(UsageError):
+    """A row cannot be brought back, because this device lacks one of its large values."""
 
 
 class Repairs:
@@ -75,10 +80,15 @@ class Repairs:
             recoverable = known is not None or not removed_ranges.any_of(
                 workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED)
             )
-            if recoverable and self._can_repair(row, (table.no, tombstone)):
-                self._changes[parent_row] = restore_row(workspace, table, key, known.values if known else None)
-                cells = self._changes[parent_row][-1].columns or {}
-                self._displace(parent_row, None, without_internal(cells), Version(tombstone, None))
+            if not (recoverable and self._can_repair(row, (table.no, tombstone))):
+                continue
+            try:
+                changes = restore_row(workspace, table, key, known.values if known else None)
+            except MissingContentError:
+                self.postponed.add(row)
+            else:
+                self._changes[parent_row] = changes
+                self._displace(parent_row, None, without_internal(changes[-1].columns or {}), Version(tombstone, None))
 
     def finish_rename(self, row: RowId) -> None:
         """Write this device's values under their columns' new names, in a row that the migration did not see."""
@@ -154,6 +164,7 @@ def restore_row(
     """Return the changes that bring a deleted or incomplete row back whole, with `edit` applied.
 
     `known` is the row as the file last had it. It has the values whose events have left the log.
+    Raises MissingContentError.
     """
     stored = store_rows.load(workspace.tx, table, key)
     if stored is None:
@@ -161,7 +172,9 @@ def restore_row(
     logged = whole_rows.undeleted(whole_rows.history(workspace.tx, table.no, key))
     values = {**(known or {}), **logged, **stored.values, **(edit or {})}
     if LargeValue in map(type, values.values()):
-        return []  # its content is missing
+        raise MissingContentError(
+            f"a large value of this row of table {table.app.name!r} has not arrived: try again after `meshnode wait`"
+        )
     return create_row(
         workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values}
     )
