@@ -1,4 +1,4 @@
-"""Three applications converge on random schemas, through partitions, partial deliveries, kills and migrations.
+"""Three files converge on random schemas, through partitions, partial deliveries, late content, kills and migrations.
 
 Afterwards the files are equal and valid, every inserted row is accounted for, and no further events are produced.
 """
@@ -9,6 +9,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+from support.blobs import data, stall, supply
 from support.working_copies import Killed, adopted, sync
 
 from meshnode.errors import UsageError
@@ -79,8 +80,9 @@ def migrate(device, tables):
 
 
 class Workload:
-    def __init__(self, random, schema, *, foreign_keys):
+    def __init__(self, random, schema, *, foreign_keys, large):
         self.random, self.schema, self.foreign_keys = random, schema, foreign_keys
+        self.large = [data(seed) for seed in range(8)] if large else []
         self.inserted, self.count = {}, 0
         self.deleted = set()  # tags, and text keys, which name the same row on every device
 
@@ -128,6 +130,8 @@ class Workload:
             },
         }
         kind, column = random.random(), random.choice(list(values))
+        if self.large and random.random() < 0.15:
+            column, values["w"] = "w", random.choice(self.large)
         if kind < 0.1:  # likely to equal a row on another device
             return f"INSERT INTO t{at} (id, u) VALUES (?, ?)", (new_id(), values["u"])
         if kind < 0.4:
@@ -146,14 +150,16 @@ class Workload:
         return f"DELETE FROM t{at} WHERE id = ?", (some_id(at),)
 
 
-def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False):
+def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False, large=False):
     random = Random(seed)
     schema = Schema(random)
     members = adopted(folder, schema.sql, count=3)
-    workload, backups = Workload(random, schema, foreign_keys=foreign_keys), {}
+    workload, backups = Workload(random, schema, foreign_keys=foreign_keys, large=large), {}
     migrated = random.choices(schema.tables, k=3) if migrations else []
     for _ in range(150):
         device, action = random.choice(members), random.random()
+        if large and random.random() < 0.2:
+            random.choice([supply, stall, stall])(device.bench.engine, random.choice(workload.large))
         if migrations and action < 0.06:
             migrate(device, migrated)
         elif action < 0.45:
@@ -183,10 +189,21 @@ def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False):
         else:
             backups[device.number] = device.back_up()
     for device in members:
+        supply(device.bench.engine, *workload.large)
         while migrate(device, migrated):
             sync(*members)
     sync(*members)
     check(members, schema, workload)
+
+
+def conflict_values(device):
+    """Return the values in a device's conflicts. The ledger leaves a write with a large value in the log."""
+    logged = {at for (at,) in device.bench.sql("SELECT position FROM meshnode_conflicts WHERE our_value IS NULL")}
+    return (
+        device.conflicts(everything=True),
+        device.bench.sql("SELECT our_value, their_value FROM meshnode_conflicts"),
+        [event.columns for at, event in device.own_log() if at in logged],
+    )
 
 
 def check(members, schema, workload):
@@ -200,12 +217,7 @@ def check(members, schema, workload):
         events = len(device.own_log())
         device.restart()
         assert (device.settle(), len(device.own_log())) == ("", events)
-    listed = repr(
-        [
-            (each.conflicts(everything=True), each.bench.sql("SELECT our_value, their_value FROM meshnode_conflicts"))
-            for each in members
-        ]
-    )
+    listed = repr([conflict_values(each) for each in members])
     with members[0].app() as db:
         shown = workload.tags(db)
     missing = {tag for tag, row in workload.inserted.items() if workload.deleted.isdisjoint((tag, row))} - shown.keys()
@@ -214,8 +226,8 @@ def check(members, schema, workload):
 
 @pytest.mark.parametrize(
     "options",
-    [{}, {"foreign_keys": False}, {"restores": True}, {"migrations": True}],
-    ids=["valid", "orphans", "restores", "migrations"],
+    [{}, {"foreign_keys": False}, {"restores": True}, {"migrations": True}, {"large": True}],
+    ids=["valid", "orphans", "restores", "migrations", "large"],
 )
 @pytest.mark.parametrize("case", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 8 * CASES))])
 def test_files_converge_and_no_row_is_lost(case, options, tmp_path):
