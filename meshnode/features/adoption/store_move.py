@@ -11,16 +11,18 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from itertools import chain, count
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from meshnode.errors import MeshError, RegistrationError, StoreError
 from meshnode.features.adoption.file import app_file, ledgers
-from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.adoption.sync import limits
 from meshnode.features.adoption.sync.bindings import create_store_table, store_type
 from meshnode.home.database_file import DatabaseFile, create_private, is_encrypted
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
 from meshnode.home.output_file import database_files
+from meshnode.limits import KIB, MIB
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc, hlc_of_rank
 from meshnode.runtime.storage import wall_ms
@@ -34,6 +36,9 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
 
 _PAGE_ROWS: Final = 1024
+_OLD_CELL_BYTES: Final = MIB - 4 * KIB  # up to format 7, a larger value with its column name and key stayed local
+
+_Key = tuple[Any, ...]
 
 
 def check_movable(tx: Tx) -> None:
@@ -73,12 +78,23 @@ def _build_store(old: Path, new: Path, setting: str) -> None:
         target.transaction() as tx,
     ):
         _copy_store(source_tx, tx)
-        tables = []
+        tables, kept_local = [], list[tuple[int, _Key]]()
         for entry, table in queries.registered_tables(source_tx):
             if isinstance(table, ReplicatedTable):
-                _copy_signed_rows(source_tx, tx, table, entry.horizon)
+                kept_local += [(table.no, key) for key in _copy_signed_rows(source_tx, tx, table, entry.horizon)]
                 tables.append(table)
         _record_file(source_tx, tx, setting, tables)
+    if kept_local:
+        _capture_again(old, kept_local)
+
+
+def _capture_again(old: Path, rows: Sequence[tuple[int, _Key]]) -> None:
+    """Mark rows as unsigned, by table number and key. Without a note, their values would lose to the signed ones."""
+    with closing(DatabaseFile(old).writer()) as source, source.transaction() as tx:
+        for table_no, key in rows:
+            names = ", ".join(f"k{at}" for at in range(len(key)))
+            sql = f"INSERT INTO meshnode_captured (table_no, gone, {names}) VALUES (?, 0{', ?' * len(key)})"  # noqa: S608
+            tx.execute(sql, (table_no, *key))
 
 
 def _is_free(path: Path, old: Path, setting: str) -> bool:
@@ -130,11 +146,11 @@ def _copy_store(source: Tx, tx: Tx) -> None:
                 tx.executemany(f"INSERT INTO {name} VALUES ({', '.join('?' * len(rows.description))})", rows)  # noqa: S608
 
 
-def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) -> None:
-    """Copy a table as its events describe it.
+def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) -> list[_Key]:
+    """Copy a table as its events describe it, and return the keys of the rows with a large value that stayed local.
 
-    The file's values stand in for events that have left the log, unless the row has unsigned writes. Those would then
-    look signed already.
+    The file's values stand in for events that have left the log, except for such a value, and for a row with unsigned
+    writes. Those would then look signed already.
     """
     key_names, sites = [column.name for column in table.key], SiteNumbers()
     create_store_table(
@@ -147,7 +163,8 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
     where = " AND ".join(f"{quote(name)} = ?" for name in key_names)
     select = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {where}"  # noqa: S608
     insert = f"INSERT INTO {table.quoted} ({', '.join(map(quote, names))}) VALUES ({', '.join('?' * len(names))})"  # noqa: S608
-    unsigned, after = _unsigned_keys(source, table), b""
+    is_adopted = source.execute("SELECT 1 FROM meshnode_adopted WHERE table_no = ?", (table.no,)).fetchone() is not None
+    unsigned, kept_local, after = _unsigned_keys(source, table), [], b""
     while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
         for key_bytes, state, withheld in page:
             key = queries.key_of(key_bytes)
@@ -155,17 +172,27 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
                 values = large_values.load_available(tx, lookup_values(tx, sites, state.columns)) | key
                 key_values = tuple(key[name] for name in key_names)
                 if key_values not in unsigned:
-                    found = zip(names, source.execute(select, key_values).fetchone() or (), strict=False)
-                    values = {name: value for name, value in found if name in state.columns} | values
+                    found = dict(zip(names, source.execute(select, key_values).fetchone() or (), strict=False))
+                    if is_adopted and (too_large := _too_large(found, key_values)):
+                        found = {name: value for name, value in found.items() if name not in too_large}
+                        kept_local.append(key_values)
+                    values = {name: value for name, value in found.items() if name in state.columns} | values
                 else:  # a lost event that is fetched again fills its cell only if the cell has no clock
                     known = {n: rank for n, rank in state.columns.items() if n in values or hlc_of_rank(rank) < horizon}
                     packed = RowState(state.tombstone, state.upsert, known).pack()
                     row_states.save(tx, [(table.no, key_bytes, packed, None)])
                 tx.execute(insert, [values.get(name) for name in names])
         after = page[-1][0]
+    return kept_local
 
 
-def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[tuple[object, ...]]:
+def _too_large(row: Values, key: _Key) -> list[str]:
+    """Return the columns whose values a release without blobs could not sign."""
+    room = _OLD_CELL_BYTES - limits.size_of(key)
+    return [name for name, value in row.items() if limits.size_of((name, value)) > room]
+
+
+def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[_Key]:
     found = source.execute("SELECT * FROM meshnode_captured WHERE table_no = ?", (table.no,))
     return {tuple(key[: len(table.key)]) for _seq, _table_no, _gone, *key in found}
 
