@@ -245,20 +245,15 @@ class Node(LocalNode):
         location.warn_if_unsafe(self.home.path)
         return self.home.site_key()
 
-    async def _open(self, *, online: bool = True) -> None:
+    async def _open(self) -> None:
         if not self.home.founded:
             await self._create_mesh()
         key = self._prepare_home() if self.home.passphrase.may_ask else await run_in_thread_shielded(self._prepare_home)
-        config = await self._load_config()
-        self._runtime.opened_storage = await asyncio.to_thread(
-            open_storage, self.home, key, lambda: self._runtime.peers.recovering
-        )
-        if config.database != self.home.config.database and self._options.config is None:  # the store was moved
-            config = await self._load_config()
-        engine = self.storage.engine
+        config = await self._services.live_config.load(self._options.settings_of(self.home))
+        await self._open_storage(key)
         self._mesh.settings = NetworkSettings(
             key=key,
-            mesh_id=engine.context.mesh_id,
+            mesh_id=self.storage.engine.context.mesh_id,
             name=config.name or self.home.config.name or platform.node(),
             software=SOFTWARE,
             config=msgspec.structs.replace(config, port=config.port or self.home.port),
@@ -266,22 +261,29 @@ class Node(LocalNode):
             publishing=await self._may_publish(),
             may_dial=self._options.may_dial,
         )
-        await store_policy(self._runtime, config)
+        await self._start(online=config.enabled)
+
+    async def _open_storage(self, key: SiteKey) -> None:
+        self._runtime.opened_storage = await asyncio.to_thread(
+            open_storage, self.home, key, lambda: self._runtime.peers.recovering
+        )
+        self._services.live_config.follow_store_move()
+
+    async def _start(self, *, online: bool) -> None:
+        """Start working on a database that was just opened, with the settings in effect."""
+        await store_policy(self._runtime, self._mesh.settings.config)
         name = self._mesh.settings.name
         await self.storage.transact(lambda context, tx: store_own_name(tx, context.membership, name))
         self._runtime.started_ms = wall_ms()
         await self._services.adoption.start()
         self._services.definitions.attach()
         await self._services.definitions.update()
-        if online and config.enabled:
+        if online:
             await self._connect()
         self._start_tasks()
         if self._network is not None and not self._mesh.settings.publishing:  # profile §8.8
             text = f"the database may be a copy, so this node is not sending changes: {IDENTITY_CHOICE_HINT}"
             await self._network.record_notice("incarnation", None, text)
-
-    async def _load_config(self) -> Config:
-        return await self._services.live_config.load(self._options.settings_of(self.home))
 
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
@@ -322,7 +324,9 @@ class Node(LocalNode):
                 yield
             finally:
                 try:
-                    await self._open(online=online)
+                    await self._open_storage(self._mesh.settings.key)
+                    self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
+                    await self._start(online=online)
                 except BaseException:
                     self._runtime.closing.set()
                     raise
@@ -338,7 +342,7 @@ class Node(LocalNode):
             try:
                 yield
             finally:
-                await self._load_config()
+                self._services.live_config.follow_store_move()
                 self._services.definitions.attach()
                 self._start_tasks()
                 if online:

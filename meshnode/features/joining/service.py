@@ -20,6 +20,7 @@ from meshnode.features.joining.switch import has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import Config
+from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.site import SiteKey
 from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
@@ -163,8 +164,8 @@ class JoinService:
         def move() -> DatabaseFile:
             rematched = adopted.tables_with_ids(self._adoption.sessions)
             backups.append(merge_home(runtime.home, key, mesh, rematched, self._progress))
-            if name:
-                runtime.home.change_setting("name", name)
+            if name:  # `home.config` must not pick up changes that await a restart, such as another database
+                change_settings(runtime.home.config_path, {"name": name})
             return runtime.storage.file
 
         async with self._adoption.suspended():

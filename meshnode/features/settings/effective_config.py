@@ -44,6 +44,16 @@ class EffectiveConfig:
         config = msgspec.structs.replace(self.config, **{name: getattr(loaded.config, name) for name in changed})
         return replace(self, config=config, loaded=loaded), changed
 
+    def with_database(self, database: str) -> EffectiveConfig:
+        """Return the snapshot of a node that now uses this database, and needs no restart for it."""
+        if database == self.started.config.database:
+            return self
+        loaded, started = (
+            ParsedConfig(msgspec.structs.replace(each.config, database=database), each.named | {"database"})
+            for each in (self.loaded, self.started)
+        )
+        return EffectiveConfig(msgspec.structs.replace(self.config, database=database), loaded, started)
+
     @property
     def pending(self) -> tuple[str, ...]:
         """The changed settings that require a restart."""

@@ -42,10 +42,16 @@ class LiveConfig:
         return site_text(self._runtime.storage.engine.context.site)
 
     async def load(self, overrides: Config | None) -> Config:
-        """Read the file at startup, and return the settings in effect."""
+        """Read the file, and return the settings in effect. Only for startup: it would undo later changes."""
+        assert self._effective is None
         parsed = await asyncio.to_thread(load_parsed_config, self._runtime.home.config_path)
         self._effective = EffectiveConfig.begin(parsed, overrides)
         return self._effective.config
+
+    def follow_store_move(self) -> None:
+        """Take over the `database` setting if the node has changed it by moving its store."""
+        assert self._effective is not None
+        self._effective = self._effective.with_database(self._runtime.home.config.database)
 
     async def watch(self) -> None:
         """Reload the file whenever it is saved, until cancelled. An invalid file produces a notice."""
