@@ -592,7 +592,14 @@ class Operations:
 
     @operation("joining", raises=(InviteError, PairingError, MembershipError, BusyError), waits=True)
     async def join(
-        self, invite: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 60.0
+        self,
+        invite: str,
+        *,
+        merge: bool = True,
+        leave_members: bool = False,
+        leave_content: bool = False,
+        name: str = "",
+        timeout_s: float = 60.0,
     ) -> JoinView:
         """Move this device and its rows into the mesh of an invite. Tables and subscriptions stay valid.
 
@@ -600,12 +607,21 @@ class Operations:
         The device is backed up first, and a failure changes nothing. An invite to its own mesh has no effect.
 
         Raises UsageError if its mesh has other members, unless `leave_members` confirms that they stay behind, and if
-        it has rows and `merge` is false. `name` renames the device. `timeout_s` limits the search for the inviter.
+        it has rows and `merge` is false. It also does if the device lacks large values or attachments of its rows,
+        unless `leave_content` confirms that those stay behind. `name` renames the device. `timeout_s` limits the search
+        for the inviter.
         """
 
     @operation("joining", raises=(PairingError, MembershipError, BusyError), waits=True)
     async def pair(
-        self, device: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 30.0
+        self,
+        device: str,
+        *,
+        merge: bool = True,
+        leave_members: bool = False,
+        leave_content: bool = False,
+        name: str = "",
+        timeout_s: float = 30.0,
     ) -> JoinView:
         """Do what `join` does, through a nearby device that is open to pairing, given by name, id or `host:port`.
 

@@ -34,7 +34,12 @@ def merge_home(options: argparse.Namespace, command: str, start: Callable[..., A
         reporting = asyncio.create_task(_report(node))
         try:
             view = await start(
-                node, merge=options.merge, leave_members=leave, name=options.name, timeout_s=options.timeout
+                node,
+                merge=options.merge,
+                leave_members=leave,
+                leave_content=options.leave_content,
+                name=options.name,
+                timeout_s=options.timeout,
             )
         finally:
             await cancel_and_wait(reporting)

@@ -7,7 +7,7 @@ from contextlib import closing
 from dataclasses import replace
 
 from meshnode.features.backup.backup import backup
-from meshnode.features.joining import home_files
+from meshnode.features.joining import home_files, missing_content
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows, switch_mesh
 from meshnode.home.database_file import database_of
@@ -18,7 +18,15 @@ from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment, wall_ms
 
 
-def merge_home(home: Home, key: SiteKey, mesh: JoinedMesh, rematched: Collection[int], progress: JoinProgress) -> str:
+def merge_home(
+    home: Home,
+    key: SiteKey,
+    mesh: JoinedMesh,
+    rematched: Collection[int],
+    progress: JoinProgress,
+    *,
+    leave_content: bool,
+) -> str:
     """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members."""
     file, saved = database_of(home, key), ""
     with closing(file.writer()) as database:
@@ -26,6 +34,8 @@ def merge_home(home: Home, key: SiteKey, mesh: JoinedMesh, rematched: Collection
         context = engine.context
         while engine.follow_schema():  # row states must be final before they are signed
             pass
+        if not leave_content:  # events kept arriving until the node paused
+            context.transact(lambda tx: missing_content.check_none(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
             saved = backup(home_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
         home_files.begin_merge(home, context.mesh_id)

@@ -7,14 +7,15 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
+from meshnode.engine.apply import content_retry
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.joining import adopted, deleted_rows, foreign_rows
+from meshnode.features.joining import adopted, deleted_rows, foreign_rows, missing_content
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -35,6 +36,14 @@ Handshake = Callable[[SiteKey, Config, str], Awaitable[tuple[JoinedMesh, str]]]
 """Pairs a key under a device name. Returns the mesh and the name of the device that admitted it."""
 
 
+class _Confirmed(NamedTuple):
+    """What the caller of `join` or `pair` has agreed to."""
+
+    merge: bool
+    leave_members: bool
+    leave_content: bool
+
+
 class JoinService:
     """`reattach` hooks other services into a reopened engine."""
 
@@ -47,7 +56,14 @@ class JoinService:
         self._answer: asyncio.Future[bool] | None = None
 
     async def join(
-        self, invite: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 60.0
+        self,
+        invite: str,
+        *,
+        merge: bool = True,
+        leave_members: bool = False,
+        leave_content: bool = False,
+        name: str = "",
+        timeout_s: float = 60.0,
     ) -> JoinView:
         from meshnode.features.pairing.invite_join import check_not_expired, pair  # loads QUIC
 
@@ -63,10 +79,17 @@ class JoinService:
             joined, addresses = await pair(asked, key, config, called, timeout_s, self._progress.tell)
             return JoinedMesh(asked.mesh_id, asked.founder, asked.site, joined.records, addresses), joined.inviter_name
 
-        return await self._join(handshake, name, timeout_s, merge=merge, leave_members=leave_members)
+        return await self._join(handshake, name, timeout_s, _Confirmed(merge, leave_members, leave_content))
 
     async def pair(
-        self, device: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 30.0
+        self,
+        device: str,
+        *,
+        merge: bool = True,
+        leave_members: bool = False,
+        leave_content: bool = False,
+        name: str = "",
+        timeout_s: float = 30.0,
     ) -> JoinView:
         from meshnode.features.pairing.nearby_guest import pair_as_guest  # loads QUIC
 
@@ -77,7 +100,7 @@ class JoinService:
         async def handshake(key: SiteKey, config: Config, called: str) -> tuple[JoinedMesh, str]:
             return await pair_as_guest(config, key, called, device, self._ask, timeout_s)
 
-        return await self._join(handshake, name, timeout_s, merge=merge, leave_members=leave_members)
+        return await self._join(handshake, name, timeout_s, _Confirmed(merge, leave_members, leave_content))
 
     async def join_status(self) -> JoinStatus:
         return self._progress.status
@@ -94,9 +117,7 @@ class JoinService:
         self._progress.status = JoinStatus(phase="confirm", code=comparison.code, name=comparison.name)
         return await self._answer
 
-    async def _join(
-        self, handshake: Handshake, name: str, timeout_s: float, *, merge: bool, leave_members: bool
-    ) -> JoinView:
+    async def _join(self, handshake: Handshake, name: str, timeout_s: float, confirmed: _Confirmed) -> JoinView:
         runtime, called = self._runtime, name or self._mesh.own_name
         check_name(called)
         if not 0 < timeout_s < math.inf:
@@ -104,12 +125,12 @@ class JoinService:
         key = runtime.storage.engine.context.key
         assert key is not None
         with self._exclusively():
-            await self._check_ready(merge=merge, leave_members=leave_members)
+            await self._check_ready(confirmed)
             mesh, inviter_name = await self._until_closed(handshake(key, self._mesh.config, called))
             if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
-                return self._already_member(mesh.mesh_id, mesh.inviter, merge=merge)
-            await self._check_ready(merge=merge, leave_members=leave_members)  # pairing can take minutes
-            switch = asyncio.ensure_future(self._switch(key, mesh, name))
+                return self._already_member(mesh.mesh_id, mesh.inviter, merge=confirmed.merge)
+            await self._check_ready(confirmed)  # pairing can take minutes
+            switch = asyncio.ensure_future(self._switch(key, mesh, name, confirmed))
             try:
                 backup = await shielded(switch)
             except asyncio.CancelledError:  # the node must not stay half stopped
@@ -137,33 +158,40 @@ class JoinService:
         finally:
             await cancel_and_wait(*(each for each in (pairing, closing) if not each.done()))
 
-    async def _check_ready(self, *, merge: bool, leave_members: bool) -> None:
+    async def _check_ready(self, confirmed: _Confirmed) -> None:
         """Raise UsageError if joining needs a confirmation that was not given, or would lose something."""
-        storage, problems = self._runtime.storage, await self._adoption.flush(math.inf)
-        if not merge and await storage.read(has_rows):
+        storage = self._runtime.storage
+        while await storage.transact(content_retry.step):  # rows whose content has arrived need not wait
+            pass
+        problems = await self._adoption.flush(math.inf)
+        if not confirmed.merge and await storage.read(has_rows):
             raise UsageError(
                 f"there is already a node in {self._runtime.home.path}, and it has rows: pass --merge to bring them "
                 "into the other mesh, or choose another --home"
             )
         others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
-        if (names := [each.name for each in others if each.current]) and not leave_members:
+        if (names := [each.name for each in others if each.current]) and not confirmed.leave_members:
             raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
-        if not leave_members:
+        if not confirmed.leave_members:
             await storage.transact(foreign_rows.check_none)
+        if not confirmed.leave_content:
+            await storage.transact(missing_content.check_none)
         for path, problem in problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
         rematched = adopted.tables_with_ids(self._adoption.sessions)
         await storage.transact(lambda context, tx: adopted.check_files_complete(context, tx, rematched))
         await storage.transact(deleted_rows.check_restorable)
 
-    async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str) -> str:
+    async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str, confirmed: _Confirmed) -> str:
         from meshnode.features.joining.merge import merge_home  # loads the backup code
 
         runtime, backups = self._runtime, list[str]()
 
         def move() -> DatabaseFile:
             rematched = adopted.tables_with_ids(self._adoption.sessions)
-            backups.append(merge_home(runtime.home, key, mesh, rematched, self._progress))
+            backups.append(
+                merge_home(runtime.home, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content)
+            )
             if name:  # `home.config` must not pick up changes that await a restart, such as another database
                 change_settings(runtime.home.config_path, {"name": name})
             return runtime.storage.file

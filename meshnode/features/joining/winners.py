@@ -118,7 +118,7 @@ class _TableWinners:
         """Yield the winners among a row's events, given from the highest rank down with their log positions."""
         state = row_states.get(self._tx, self._no, key_bytes) or RowState()
         in_state, seen, deleted, first = _ranks_of(state), set[str](), False, True
-        waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)  # their content stays behind in the old mesh
+        waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)  # dropped, as `leave_content` confirmed
         for rank, position, log_state in events:
             if (deleted or rank in waiting) and rank not in in_state:
                 continue

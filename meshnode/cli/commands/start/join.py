@@ -75,6 +75,9 @@ def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> 
     parser.add_argument(
         "--leave-members", action="store_true", help="join even though this device's mesh has other members"
     )
+    parser.add_argument(
+        "--leave-content", action="store_true", help="merge even though this device lacks large values or attachments"
+    )
     add_protection_flags(parser)
 
 

@@ -1,0 +1,66 @@
+"""Find the rows whose large values or attachments a merge would leave in the old mesh (profile §10.5, §24)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core.context import Context
+from meshnode.errors import UsageError
+from meshnode.model.blobs import blob_of, reference_in
+from meshnode.model.conflict import Status
+from meshnode.model.event import Cell
+from meshnode.model.formatting import pluralize
+from meshnode.store.blobs import content
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import whole_rows
+from meshnode.store.tables.renames import with_current_names
+from meshnode.store.tables.value_lookup import lookup_side
+
+_WAITING: Final = "SELECT DISTINCT table_no, key FROM meshnode_waiting"
+_REFERRING: Final = (
+    "SELECT DISTINCT table_no, key FROM meshnode_blobs CROSS JOIN meshnode_blob_refs ON blob_no = no WHERE missing"
+)
+
+
+def check_none(context: Context, tx: Tx) -> None:
+    """Raise UsageError if a row waits, or needs content that this device lacks. Replaced values do not count."""
+    rows = set(tx.execute(_WAITING))
+    rows.update(row for row in tx.execute(_REFERRING).fetchall() if _lacks_content(context, tx, *row))
+    if not rows:
+        return
+    names = sorted(repr(context.tables.numbered(tx, number).text) for number in {number for number, _ in rows})
+    raise UsageError(
+        f"cannot merge, because this device lacks large values or attachments for {pluralize(len(rows), 'row')} of "
+        f"{', '.join(names)}. To download them, clear the setting `attachments_on_demand`, leave room in "
+        "`blob_quota_mib`, and run `meshnode wait` while a member that has them is connected. If they can never "
+        "arrive, pass --leave-content (`leave_content=True`): writes that wait for a large value are then dropped, "
+        "and attachments are carried over without their content"
+    )
+
+
+def _lacks_content(context: Context, tx: Tx, table_no: int, key: bytes) -> bool:
+    references = map(reference_in, _carried_cells(context, tx, table_no, key))
+    return any(each is not None and not content.has(tx, blob_of(each)) for each in references)
+
+
+def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Iterator[Cell]:
+    """Yield a row's newest cells, whether or not its table shows them, and the values of its open conflicts."""
+    table = context.destination(tx, context.tables.numbered(tx, table_no))
+    aliases = table.aliases if table else {}
+    events = [
+        replace(event, columns=event.columns and with_current_names(event.columns, aliases))
+        for _, event in event_log.of_row(tx, table_no, key)
+    ]
+    conflicts = [each for each in conflict_store.watched(tx, table_no, key) if each.status is Status.OPEN]
+    is_live = bool(events) and events[-1].columns is not None
+    if is_live or any(each.column is None for each in conflicts):  # resolving that conflict may restore the row
+        yield from whole_rows.undeleted(events).values()
+    for conflict in conflicts:
+        for side in (conflict.ours, conflict.theirs):
+            value = lookup_side(tx, context.sites, side, conflict.column).value
+            yield from value.values() if isinstance(value, dict) else [value]
