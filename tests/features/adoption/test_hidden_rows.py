@@ -176,6 +176,18 @@ def test_edits_that_break_a_check_together_leave_a_valid_row_and_a_conflict(tmp_
     assert [(each.detail.column, each.detail.second.value) for each in b.conflicts()] == [("lo", 8)]
 
 
+def test_a_broken_check_is_repaired_even_if_a_rival_hides_the_row_on_the_repairing_device(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, lo, hi, CHECK (lo <= hi))"
+    members = a, b, c = adopted(tmp_path, schema, "INSERT INTO t VALUES ('x', 'first', 1, 10)", count=3)
+    c.do("INSERT INTO t VALUES ('y', 'taken', 0, 0)")
+    a.do("UPDATE t SET lo = 8")
+    b.do("UPDATE t SET name = 'taken', hi = 3")
+    sync(b, c)
+    sync(*members)
+    c.do("DELETE FROM t WHERE id = 'y'")
+    assert agreed(members, "SELECT * FROM t") == [("x", "taken", 1, 3)]
+
+
 def test_a_new_row_that_is_invalid_is_hidden_until_it_is_corrected(tmp_path):
     (device,) = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, n INT NOT NULL) STRICT", count=1)
     for columns, rows in (({}, []), ({"n": "many"}, []), ({"n": 1}, [("x", 1)])):

@@ -68,7 +68,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
         for row, base in after.items():
             if base is not None and base.hidden is Hidden.ORPHAN:
                 repairs.restore_parents(row, base, visibility.missing_parents(workspace.tables[row[0]], base))
-            elif base is not None and base.problem and base.hidden is not Hidden.INVALID:
+            if base is not None and base.problem and base.hidden is not Hidden.INVALID:
                 repairs.make_valid(row, base)
             repairs.finish_rename(row)
         changes = repairs.take()

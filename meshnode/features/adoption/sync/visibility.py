@@ -124,9 +124,14 @@ class Visibility:
         problem = self._rejected.get(row) or ("" if in_file else table.checks.problem(new.own))
         if not problem:
             return new
-        if base is None or base.hidden:
+        if base is None or (base.hidden and not self._is_valid(row, base)):
             return replace(new, hidden=Hidden.INVALID, problem=problem)
-        return replace(base, problem=problem)
+        return replace(base, problem=problem)  # the last valid version, from which a repair starts
+
+    def _is_valid(self, row: RowId, base: BaseRow) -> bool:
+        """Return whether a hidden row could be shown as it is, but for its rivals and parents."""
+        checks = self._workspace.tables[row[0]].checks
+        return not (base.hidden in _UNFIT or row in self._rejected or checks.problem(base.own))
 
     def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
         """Return the columns in which a value from before a migration would replace one from after it."""
