@@ -1,5 +1,6 @@
 """Large values in typed tables, between real nodes."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -143,6 +144,8 @@ async def test_a_download_resumes_where_it_stopped(monkeypatch):
                 return await chunks(b) == 2
 
             await eventually(halfway)
+            # Only b dials, because a chunk is sent again if a second connection replaces the first.
+            a._network.settings = replace(a._network.settings, may_dial=lambda _address: False)
             b, sent = await mesh.restart(b), a.storage.meter.blob_bytes_sent
         await mesh.wait_synced()
         assert (await b.get("notes", {"id": "1"})).columns["data"] == data(1, 3 * MIB)
