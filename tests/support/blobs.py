@@ -8,6 +8,7 @@ from meshnode import Attachment
 from meshnode.engine.apply import content_retry
 from meshnode.limits import MIB
 from meshnode.model.blobs import LargeValue
+from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content, large_values
 
 LARGE = MIB + MIB // 4
@@ -46,6 +47,20 @@ async def eventually(condition):
     async with asyncio.timeout(30):
         while not await condition():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
+
+
+async def later_than(receipt):
+    async def later():
+        return wall_ms() > receipt.hlc[0]
+
+    await eventually(later)
+
+
+async def rows_wait(node, count=1):
+    async def waiting():
+        return (await node.status()).blobs.waiting_rows == count
+
+    await eventually(waiting)
 
 
 async def notice_kinds(node):

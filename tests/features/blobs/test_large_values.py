@@ -3,7 +3,7 @@
 from functools import partial
 
 import pytest
-from support.blobs import LARGE, Note, chunks, data, eventually, notes, notice_kinds, sql
+from support.blobs import LARGE, Note, chunks, data, eventually, later_than, notes, notice_kinds, rows_wait, sql
 
 from meshnode import BehindError, NoRoomError, UsageError
 from meshnode.engine.apply import content_retry
@@ -15,20 +15,6 @@ from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURES
-
-
-async def later_than(receipt):
-    async def later():
-        return wall_ms() > receipt.hlc[0]
-
-    await eventually(later)
-
-
-async def rows_wait(node, count=1):
-    async def waiting():
-        return (await node.status()).blobs.waiting_rows == count
-
-    await eventually(waiting)
 
 
 async def test_large_blobs_and_text_arrive_unchanged_and_are_stored_once():
