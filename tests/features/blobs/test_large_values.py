@@ -86,11 +86,13 @@ async def test_a_row_stops_waiting_for_a_value_that_no_longer_wins(ending):
             await ours.delete("1")
         else:
             await (ours if ending == "replaced" else theirs).patch("1", data=b"small")
-        await mesh.wait_synced()
+        await rows_wait(b, 0)
         assert await theirs.get("1") == (None if ending == "deleted" else Note("1", "second", b"small"))
         if ending == "written here":  # this device never saw the value that it replaced
             (conflict,) = await b.conflicts()
             assert (conflict.column, conflict.theirs.kept) == ("data", False)
+            await b.acknowledge_conflict(conflict.id)
+        await mesh.wait_synced()
 
 
 @pytest.mark.slow
@@ -289,10 +291,14 @@ async def test_an_overwrite_by_a_peer_without_the_feature_is_a_conflict(monkeypa
         a, b = mesh
         ours, theirs = await notes(a, b)
         await ours.upsert(Note("1", title="first", data=data(1)))
+
+        async def has_arrived():
+            return (await ours.get("1")).title == title
+
         for title in ("edited", "edited again"):
             await a.wait_synced()
             await theirs.upsert(Note("1", title=title))
-            await b.wait_synced()
+            await eventually(has_arrived)
         (conflict,) = await a.conflicts("notes")
         assert (conflict.column, await ours.get("1")) == ("data", Note("1", title="edited again"))
         await a.resolve_conflict(conflict.id, prefer="a")
