@@ -23,6 +23,7 @@ from meshnode.store.tables import queries
 from meshnode.store.tables.queries import presentable
 
 MISSING_HISTORY: Final = "its history is incomplete on this device"
+WAITING: Final = "it waits for the content of a large value; revert it again once that has arrived"
 CHANGED_SINCE: Final = "it changed after the preview"
 _REMAINDER: Final = "it was only the remainder of an edit to a deleted row"
 _EDITED_BY_OTHERS: Final = "that device created it, and another has edited it since"
@@ -68,6 +69,9 @@ class RevertPlan:
         history, key = self.history, queries.key_of(key_bytes)
         if not history.table.resolves(key):
             return None  # left over from an earlier primary key
+        if key_bytes in history.waiting:  # a write would go ahead of the waiting events, and undo only some of them
+            view = RevertedRow(key=without_internal(key), action="skip", reason=WAITING)
+            return Step(key_bytes, state, None, view)
         current = history.current(key, state)
         past = history.past(key_bytes, state, current, self.cutoff)
 

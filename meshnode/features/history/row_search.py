@@ -111,7 +111,7 @@ def _fill(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
         key, certain = queries.key_of(key_bytes), True
         if not table.resolves(key):
             continue
-        if cutoff.affects(state):
+        if cutoff.affects(state) or key_bytes in history.waiting:
             state, values, certain, _ = history.past(key_bytes, state, history.current(key, state), cutoff)
         elif (row := history.rows.get(key)) is not None:
             values = row.columns

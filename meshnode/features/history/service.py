@@ -23,6 +23,7 @@ from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 
@@ -73,9 +74,14 @@ def _write(table: str, batch: Sequence[Sequence[Step]], engine: Engine) -> list[
 
     def write(tx: Tx) -> list[RevertedRow]:
         table_no = require_table(context, tx, *parse_table(table))[1].no
-        rows, changes = [], []
+        rows, changes, waiting = [], [], waiting_rows.keys(tx, table_no)
         for steps in batch:
-            if all(row_states.get(tx, table_no, step.key_bytes) == step.state for step in steps):
+            if steps[0].view.action == "skip":
+                rows.append(steps[0].view)
+            elif all(
+                step.key_bytes not in waiting and row_states.get(tx, table_no, step.key_bytes) == step.state
+                for step in steps
+            ):
                 rows += [step.view for step in steps]
                 changes += [change for step in steps for change in _changes(context, tx, table, step)]
             else:
@@ -88,8 +94,6 @@ def _write(table: str, batch: Sequence[Sequence[Step]], engine: Engine) -> list[
 
 
 def _changes(context: Context, tx: Tx, table: str, step: Step) -> Iterator[LocalChange]:
-    if step.view.action == "skip":
-        return
     entry, destination = require_table(context, tx, *parse_table(table))
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes))
     if step.cells is None:

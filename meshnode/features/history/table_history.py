@@ -1,11 +1,14 @@
 """Work out a table's past rows from their merge states and the log.
 
 A cell that has not changed since is taken from the table, so only changed cells depend on retained history.
+The events of a row that waits for content are part of its history, so the states here include them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from heapq import merge
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from meshnode.api.json_values import validate_values
@@ -20,8 +23,8 @@ from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import is_forged
-from meshnode.model.tokens import token_name
-from meshnode.store.blobs import large_values
+from meshnode.model.tokens import without_internal
+from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states, token_keys
@@ -69,26 +72,44 @@ class TableHistory:
         self.definitions = schema_records.definitions_of(tx, entry.schema, entry.name)
         self.completeness = Completeness(tx, entry, membership, self.definitions)
         self.whole_rows = WholeRows(tx, entry, self.table)
+        self.waiting = waiting_rows.keys(tx, self.table.no)
         self._doubts: set[str] = set()
 
     def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
-        """Yield the encoded key and state of every live or deleted row after a key."""
-        while page := row_states.page(self.tx, self.table.no, after, 1000):
-            yield from ((key, state) for key, state, _ in page)
-            after = page[-1][0]
+        """Yield the encoded key and state of every live, deleted or waiting row after a key."""
+        stored = (each for each in self._stored_states(after) if each[0] not in self.waiting)
+        waiting = ((key, self._state(key)) for key in sorted(self.waiting) if key > after)
+        return merge(stored, waiting, key=itemgetter(0))
 
     def states_of(self, key: Values) -> list[tuple[bytes, RowState]]:
         """Return the rows that have had a key, oldest first. An adopted table can reuse an id. Raises NotFoundError."""
-        stored = self.rows.find(validate_values(key))
-        if stored is None:
+        stored, plain = self.rows.find(validate_values(key)), cbor.encode(without_internal(key))
+        keys = {each for each in self.waiting if cbor.encode(without_internal(queries.key_of(each))) == plain}
+        if stored is None and not keys:
             is_forgotten = held.is_forgotten(self.tx, self.table.no, cbor.encode(dict(key)))
             why = "it was forgotten on this device" if is_forgotten else "this device knows no such row"
             raise NotFoundError(f"table {self.table.text!r} has no history for {key_text(key)}: {why}")
         if not self.table.has_token:
-            return [(stored.key_bytes, stored.state)]
-        column = self.table.key[0].name
-        found = sorted(token_keys.rows_with_id(self.tx, self.table.no, column, key[column]), key=lambda row: row[0])
-        return [(cbor.encode({column: key[column], token_name(column): token}), state) for token, state in found]
+            return [(each, self._state(each)) for each in (keys if stored is None else [stored.key_bytes])]
+        column, token = (each.name for each in self.table.key)
+        found = token_keys.rows_with_id(self.tx, self.table.no, column, key[column])
+        keys.update(cbor.encode({column: key[column], token: value}) for value, _ in found)
+        return [(each, self._state(each)) for each in sorted(keys, key=lambda each: queries.key_of(each)[token])]
+
+    def _stored_states(self, after: bytes) -> Iterator[tuple[bytes, RowState]]:
+        while page := row_states.page(self.tx, self.table.no, after, 1000):
+            yield from ((key, state) for key, state, _ in page)
+            after = page[-1][0]
+
+    def _state(self, key: bytes) -> RowState:
+        ranks = self._waiting_ranks(key)
+        waiting = (
+            [(event.rank, self.cells(event)) for _, event in self.events(key) if event.rank in ranks] if ranks else []
+        )
+        return fold(row_states.get(self.tx, self.table.no, key), waiting).state
+
+    def _waiting_ranks(self, key: bytes) -> set[Rank]:
+        return set(waiting_rows.ranks(self.tx, self.table.no, key)) if key in self.waiting else set()
 
     def events(self, key: bytes) -> list[tuple[int, Event]]:
         """Return a row's events with their positions, oldest first, without the revoked and forged ones."""
@@ -104,10 +125,11 @@ class TableHistory:
         return None if event.columns is None else self.table.accepted(event.columns)
 
     def current(self, key: Values, state: RowState) -> Values:
-        """Return the values of a row's written cells."""
+        """Return the values of a row's written cells, except those that are still waiting."""
         row = self.rows.get(key) if state.exists else None
         values = self.rows.recalled(state) if row is None else row.columns
-        return {name: value for name, value in values.items() if name in state.columns}
+        waiting = self._waiting_ranks(cbor.encode(dict(key))) if self.waiting else ()
+        return {name: values[name] for name in values if name in state.columns and state.columns[name] not in waiting}
 
     def past(self, key: bytes, state: RowState, current: Values, cutoff: Cutoff) -> PastRow:
         """Return a row without the events that the cutoff excludes."""
