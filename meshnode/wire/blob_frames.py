@@ -25,7 +25,7 @@ class Holding(IntFlag):
 
     NONE = 0
     SERVES = 1  # it has the content, and may send it to the asker
-    NEEDS = 2  # it is still waiting for the content, or for its rows to show it
+    NEEDS = 2  # it is still waiting for the content, or a row that refers to it is
 
 
 class Ask(NamedTuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from meshnode.codec import cbor
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
@@ -16,6 +16,7 @@ from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
 from meshnode.model.conflict import Side, Status
 from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import RANK_BYTES, Rank
+from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -47,6 +48,15 @@ class Conflict:
     change: int = 0
 
 
+class OpenPair(NamedTuple):
+    """The events of an open conflict, without their values."""
+
+    table_no: int
+    key_bytes: bytes
+    column: str | None
+    ranks: tuple[Rank, Rank]
+
+
 def add(tx: Tx, conflict: Conflict) -> bool:
     """Insert a conflict. Return False, leaving it unchanged, if it already exists."""
     cursor = tx.execute(
@@ -70,6 +80,8 @@ def add(tx: Tx, conflict: Conflict) -> bool:
             _next_change(tx),
         ),
     )
+    # An open conflict's attachments are downloaded even on demand, and undoing a delete may need any of the row's.
+    tx.blobs_touched |= references.of_row_exist(tx, conflict.table_no, conflict.key_bytes)
     return bool(cursor.rowcount > 0)
 
 
@@ -107,13 +119,16 @@ def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1")
 
 
-def keys_needing_blobs(tx: Queryable, table_no: int) -> set[bytes]:
-    """Return the keys of a table's rows that have blobs, and an open conflict whose values only the log has."""
-    sql = (
-        "SELECT key FROM meshnode_conflicts JOIN meshnode_blob_refs USING (table_no, key)"
-        " WHERE table_no = ? AND watched = 1 AND status = 'open' AND (our_value IS NULL OR their_value IS NULL)"
+def open_with_blobs(tx: Queryable, *, missing: bool) -> list[OpenPair]:
+    """Return the open conflicts of the rows that have blobs, or only of those that have a `missing` one."""
+    rows = tx.execute(
+        "SELECT table_no, key, column_name, ours, theirs FROM meshnode_conflicts AS conflict"
+        " WHERE watched = 1 AND status = 'open' AND EXISTS ("
+        "  SELECT 1 FROM meshnode_blob_refs AS ref CROSS JOIN meshnode_blobs AS blob ON blob.no = blob_no"
+        "  WHERE ref.table_no = conflict.table_no AND ref.key = conflict.key AND missing >= ?)",
+        (int(missing),),
     )
-    return {key for (key,) in tx.execute(sql, (table_no,))}
+    return [OpenPair(table_no, key, column, (ours, theirs)) for table_no, key, column, ours, theirs in rows]
 
 
 def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:

@@ -12,10 +12,11 @@ from meshnode.errors import MalformedError, NoRoomError, TransportError
 from meshnode.features.blobs import parts
 from meshnode.features.blobs.chunk_writes import write_part_untrusted
 from meshnode.features.blobs.streams import Requester
-from meshnode.features.blobs.wanted import wanted_blobs
+from meshnode.features.blobs.wanted import reserved_blobs, wanted_blobs
 from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, PARTS_PER_REQUEST
 from meshnode.model.blobs import Blob
 from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.blob_frames import Get, Holding
 
@@ -37,6 +38,7 @@ class BlobFetcher:
         self._distrusted: dict[Blob, float] = {}  # until this time of the event loop
         self._planned = (0, 0.0)  # the store's `blob_changes` and the time when the round began
         self._stored_any = False
+        self._reserved: frozenset[int] = frozenset()  # see `reserved_blobs`
         self._writing = asyncio.Lock()  # one job at a time in the writer's queue, so that a row waits for only one
 
     async def round(self) -> bool:
@@ -44,7 +46,7 @@ class BlobFetcher:
         now = asyncio.get_running_loop().time()
         self._planned, self._stored_any = (self._storage.engine.context.blob_changes, now), False
         self._distrusted = {blob: until for blob, until in self._distrusted.items() if until > now}
-        wanted = {each.blob: each.problem for each in await self._storage.read(wanted_blobs)}
+        wanted, self._reserved = await self._storage.read(_plan)
         candidates = [blob for blob in wanted if blob not in self._distrusted]
         self.available.intersection_update(candidates)
         for start in range(0, len(candidates), BLOBS_PER_QUESTION):
@@ -80,7 +82,8 @@ class BlobFetcher:
             self._claimed.discard(blob)
 
     async def _transfer(self, blob: Blob) -> None:
-        missing = await self._storage.read(partial(parts.missing_parts, self._storage.engine.context, blob=blob))
+        context = self._storage.engine.context
+        missing = await self._storage.read(partial(parts.missing_parts, context, blob=blob, reserved=self._reserved))
         storing: deque[asyncio.Future[None]] = deque()
         try:
             for start in range(0, len(missing), PARTS_PER_REQUEST):
@@ -109,3 +112,9 @@ class BlobFetcher:
     async def _store(self, blob: Blob, part: int, data: bytes) -> None:
         async with self._writing:
             await write_part_untrusted(self._storage, self._peer, blob, part, data)
+
+
+def _plan(tx: Tx) -> tuple[dict[Blob, str], frozenset[int]]:
+    """Return the wanted blobs with their problems, and the numbers of those for which room is reserved."""
+    wanted = wanted_blobs(tx)
+    return {each.blob: each.problem for each in wanted}, reserved_blobs(tx, wanted)

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.features.blobs.wanted import needed_blobs
+from meshnode.features.blobs.row_needs import RowId, RowNeeds
+from meshnode.features.blobs.wanted import needed_blobs, replicated_tables, wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.store.blobs import content, holders, references, waiting_rows
 from meshnode.store.blobs.content import StoredBlob
@@ -32,16 +33,29 @@ def servable(tx: Tx, blob: Blob, allowed: TableFilter) -> StoredBlob | None:
 
 
 def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
-    """Answer a peer's question about blobs."""
-    numbers = [stored.no for blob in blobs if (stored := content.find(tx, blob))]
-    needed = {each.blob for each in needed_blobs(tx, numbers)}
+    """Answer a peer's question about blobs.
+
+    No blob of an unsettled row is confirmed, because the peer may then drop content that a conflict turns out to need.
+    """
+    numbers = {blob: stored.no for blob in blobs if (stored := content.find(tx, blob))}
+    needed = {each.blob for each in needed_blobs(tx, list(numbers.values()))}
+    if unsettled := _unsettled_rows(tx):
+        needed.update(blob for blob, no in numbers.items() if not unsettled.isdisjoint(references.rows(tx, no)))
 
     def holding(blob: Blob) -> Holding:
-        if (stored := servable(tx, blob, allowed)) is None:
-            return Holding.NEEDS if blob in needed else Holding.NONE
-        return Holding.SERVES | Holding.NEEDS if waiting_rows.wait_for(tx, stored.no) else Holding.SERVES
+        serves = Holding.SERVES if servable(tx, blob, allowed) else Holding.NONE
+        return serves | Holding.NEEDS if blob in needed else serves
 
     return bytes(map(holding, blobs))
+
+
+def _unsettled_rows(tx: Tx) -> set[RowId]:
+    """Return the replicated rows that wait for content, or have an open conflict that does."""
+    tables = {each.no for each in replicated_tables(tx) if each.registered and each.no is not None}
+    rows = {(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}
+    conflicts = {row: blobs for row, blobs in RowNeeds(tx).of_conflicts.items() if row[0] in tables}
+    lacking = {each.blob for each in wanted_blobs(tx)} if conflicts else set()
+    return rows | {row for row, blobs in conflicts.items() if not lacking.isdisjoint(blobs)}
 
 
 def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -> list[Outgoing]:

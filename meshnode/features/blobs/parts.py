@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import DIGEST_BYTES
@@ -34,8 +35,11 @@ def check_disk(context: Context, size: int) -> None:
         )
 
 
-def missing_parts(context: Context, tx: Tx, blob: Blob) -> list[int]:
-    """Return the parts to request, in order. Raises NoRoomError if the quota or the disk cannot take them."""
+def missing_parts(context: Context, tx: Tx, blob: Blob, reserved: Collection[int] = ()) -> list[int]:
+    """Return the parts to request, in order. Raises NoRoomError if the quota or the disk cannot take them.
+
+    A blob that is not among the `reserved` numbers must leave room in the quota for those that are.
+    """
     stored = content.find(tx, blob)
     if stored is None or not stored.missing:
         return []
@@ -44,13 +48,13 @@ def missing_parts(context: Context, tx: Tx, blob: Blob) -> list[int]:
     chunks = [number + 1 for number in content.missing_chunks(tx, stored)]
     if content.digests(tx, stored) is not None:
         return chunks
-    _check_quota(tx, stored)
+    _check_quota(tx, stored, 0 if stored.no in reserved else settings.unstarted_bytes(tx, reserved))
     return [DIGESTS, *chunks]
 
 
-def _check_quota(tx: Tx, stored: StoredBlob) -> None:
+def _check_quota(tx: Tx, stored: StoredBlob, reserved_bytes: int = 0) -> None:
     if not content.listed_digests(tx, stored.no):  # otherwise it counts as used already
-        settings.check_quota(tx, stored.blob.size)
+        settings.check_quota(tx, stored.blob.size + reserved_bytes)
 
 
 def may_complete(tx: Tx, *, blob: Blob, part: int) -> bool:

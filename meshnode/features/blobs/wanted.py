@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshnode.api.views.common import BlobsView
-from meshnode.model.blobs import Blob, LargeValue, blob_of, reference_in
+from meshnode.features.blobs.row_needs import RowNeeds
+from meshnode.model.blobs import Blob, LargeValue
 from meshnode.model.formatting import pluralize
 from meshnode.store.blobs import content, references, settings, waiting_rows
 from meshnode.store.blobs.content import StoredBlob
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import row_states
 from meshnode.store.tables.value_lookup import lookup_values
 
@@ -23,23 +24,30 @@ def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool =
     """Return the blobs to download: first those that rows wait for, then those requested, then the newest.
 
     Replaced values are included, so that history and reverts work on every device. `only` selects blobs by number.
-    `on_demand` adds the attachments that nobody has requested.
+    `on_demand` adds the attachments that neither a reader nor an open conflict has requested.
     """
     if tx.execute("SELECT 1 FROM meshnode_blobs WHERE missing LIMIT 1").fetchone() is None:
         return []
-    policy, chosen = policies.read(tx), settings.read(tx)
-    known = TableNumbers().known(tx)
-    tables = [each for each in known if policy.days(each.table_class) and policy.scope.contains(each.schema, each.name)]
+    tables, chosen = replicated_tables(tx), settings.read(tx)
     eager = [each for each in tables if on_demand or not chosen.is_on_demand(each.schema, each.name)]
+    conflicts = RowNeeds(tx).of_conflicts.values() if len(eager) < len(tables) else ()
+    contested = [stored.no for blobs in conflicts for blob in blobs if (stored := content.find(tx, blob))]
     found = tx.execute(
         "SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE missing"  # noqa: S608  # only numbers
         + ("" if only is None else f" AND no IN ({_listed(only)})")
         + f" AND EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = no"  # noqa: S608
         f"  AND +table_no IN ({_listed([each.no for each in tables])})"
-        f"  AND (requested OR NOT attachment OR +table_no IN ({_listed([each.no for each in eager])})))"
+        f"  AND (requested OR NOT attachment OR no IN ({_listed(contested)})"
+        f"   OR +table_no IN ({_listed([each.no for each in eager])})))"
         " ORDER BY EXISTS (SELECT 1 FROM meshnode_waiting WHERE blob_no = no) DESC, requested DESC, no DESC"
     )
     return [StoredBlob(no, Blob(hash_, size), missing, problem) for no, hash_, size, missing, problem in found]
+
+
+def replicated_tables(tx: Tx) -> list[TableEntry]:
+    """Return the tables whose blobs this node downloads."""
+    policy, known = policies.read(tx), TableNumbers().known(tx)
+    return [each for each in known if policy.days(each.table_class) and policy.scope.contains(each.schema, each.name)]
 
 
 def needed_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
@@ -48,7 +56,19 @@ def needed_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
 
 
 def _needed(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
-    return [each for each in wanted if not each.problem or _is_current(tx, each)]
+    needs = RowNeeds(tx)
+    return [each for each in wanted if not each.problem or needs.includes(each)]
+
+
+def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:
+    """Return the numbers of the blobs whose room history must leave free, if the quota cannot take all wanted ones."""
+    quota = settings.read(tx).quota_bytes
+    if not quota or settings.used_bytes(tx) + settings.unstarted_bytes(tx, [each.no for each in wanted]) <= quota:
+        return frozenset()
+    needs = RowNeeds(tx)
+    requested = {no for (no,) in tx.execute("SELECT no FROM meshnode_blobs WHERE missing AND requested")}
+    fitting = (each for each in wanted if each.blob.size <= quota)
+    return frozenset(each.no for each in fitting if each.no in requested or needs.includes(each))
 
 
 def blobs_view(tx: Tx) -> BlobsView:
@@ -96,15 +116,6 @@ def _rows_due(tx: Tx) -> bool:
 
 def _problem(blobs: Sequence[StoredBlob]) -> str:
     return next((each.problem for each in blobs if each.problem), "")
-
-
-def _is_current(tx: Tx, stored: StoredBlob) -> bool:
-    """Return whether a row has the blob as its present value, or waits for it."""
-    if waiting_rows.wait_for(tx, stored.no):
-        return True
-    states = filter(None, (row_states.get(tx, *row) for row in references.rows(tx, stored.no)))
-    values = (value for state in states for value in lookup_values(tx, SiteNumbers(), state.columns).values())
-    return any(blob_of(found) == stored.blob for found in map(reference_in, values) if found is not None)
 
 
 def _listed(numbers: Sequence[int | None]) -> str:

@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.future_data import doubtful_above
+from meshnode.features.retention.conflict_events import ConflictEvents
 from meshnode.features.retention.needed_events import NeededByRow, NeededEvents
 from meshnode.limits import BATCH_EVENTS
-from meshnode.merge.rows import RowState
+from meshnode.merge.rows import RowState, fold
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc, hlc_of_rank
+from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.origin_keys import is_forged
 from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
@@ -42,11 +42,21 @@ class Row:
     """Facts about an event's row that a `Choice` can use."""
 
     needed: bool  # a future state of the row, or restoring it after a delete, may depend on this event
-    withheld: bool  # the row's values exist only in the log
+    withheld: bool  # the row is withheld or waits for content, so its values exist only in the log
 
 
 Choice = Callable[[Event, Row], bool]
 """Decides whether to remove an event."""
+
+
+class _RowFilters(NamedTuple):
+    """The filters for one row. Its waiting events supersede only each other, because it still shows the merged ones."""
+
+    merged: NeededEvents
+    waiting: NeededEvents
+    waiting_ranks: frozenset[Rank]
+    final: RowState  # once the waiting events are merged
+    contested: set[Rank]  # the events that another member's conflict may need
 
 
 class Sweep:
@@ -81,7 +91,7 @@ class Sweep:
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
         self._place = FIRST
-        self._needed: dict[bytes, NeededEvents] = {}  # by key, for the rows at `_place`
+        self._needed: dict[bytes, _RowFilters] = {}  # by key, for the rows at `_place`
         self._doubtful: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation
 
@@ -131,7 +141,7 @@ class Sweep:
         limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
         filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
-        spared = waiting_rows.keys(tx, self._table_no) | conflict_store.keys_needing_blobs(tx, self._table_no)
+        conflicts, waiting = ConflictEvents(self._context, tx, entry), waiting_rows.keys(tx, self._table_no)
         for place in places:
             data = event_log.read_at(tx, place.position)
             if place.row != self._place.row:
@@ -140,27 +150,33 @@ class Sweep:
             if data is None:
                 continue
             event = event_log.parse(data)
-            if self._context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
+            if not self._applies(event):
                 continue  # it does not apply (profile §9.4, §5.11), so the events that it supersedes are needed
             key = event.key_bytes
             if event.hlc > limit or key == self._doubtful:
                 self._doubtful = key
                 continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
-            if key in spared:
-                continue  # the row still shows older events, or they hold the only copy of a conflict's large value
             if event.hlc.physical >= self._before_ms:
                 continue
             if key not in withheld:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
-                withheld = {key: reason is not None}
+                withheld = {key: reason is not None or key in waiting}
             if key not in self._needed:
-                self._needed[key] = filters.of(key, state)
-            unneeded = self._needed[key].unneeded_blobs(event) if event.referring else set()
+                ranks = frozenset(waiting_rows.ranks(tx, self._table_no, key) if key in waiting else ())
+                final = self._merged(tx, key, state, ranks)
+                merged = filters.of(key, state)
+                later = filters.of(key, final) if ranks else merged
+                self._needed[key] = _RowFilters(merged, later, ranks, final, conflicts.possible_elsewhere(key))
+            row, rank = self._needed[key], event.rank
+            needs, outcome = (row.waiting, row.final) if rank in row.waiting_ranks else (row.merged, state)
+            unneeded = needs.unneeded_blobs(event) if event.referring else set()
+            needed = needs.needs(event)
+            if rank in row.contested or rank in conflicts.recorded_here(key):
+                continue
             if unneeded and self._choice(event, Row(needed=False, withheld=withheld[key])):
                 references.release(tx, place.position, unneeded)
-            needed = self._needed[key].needs(event)
             if self._choice(event, Row(needed, withheld[key])):
-                gaps[place.position] = self._gap(event, state, needed=needed)
+                gaps[place.position] = self._gap(event, outcome, needed=needed)
                 chosen[place.position] = len(data)
                 clocks[place.position] = event.site, event.hlc
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
@@ -169,6 +185,16 @@ class Sweep:
             self._record_gaps(tx, entry, [gaps[position] for position in gone])
         self._drop(tx, gone, [clocks[position] for position in gone])
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+
+    def _applies(self, event: Event) -> bool:
+        return self._context.membership.judge(event.site, event.hlc) is None and not is_forged(event)
+
+    def _merged(self, tx: Tx, key: bytes, state: RowState, ranks: frozenset[Rank]) -> RowState:
+        """Return the state that a row will have with the events of these ranks."""
+        if not ranks:
+            return state
+        events = (event for _, event in event_log.of_row(tx, self._table_no, key) if event.rank in ranks)
+        return fold(state.copy(), ((event.rank, event.columns) for event in events if self._applies(event))).state
 
     def _drop(self, tx: Tx, gone: list[int], removed: list[tuple[bytes, Hlc]]) -> None:
         """Remove the events at these positions. `removed` holds the author and HLC of each."""

@@ -24,6 +24,15 @@ def remove(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
     tx.executemany(sql, [(number, site_no) for number in blob_numbers])
 
 
+def lacks_any(tx: Tx, site_no: int, position: int) -> bool:
+    """Return whether the event at a log position refers to a stored blob that a peer has not confirmed."""
+    sql = (
+        "SELECT 1 FROM meshnode_blob_refs JOIN meshnode_blobs ON no = blob_no WHERE position = ? AND NOT missing"
+        " AND NOT EXISTS (SELECT 1 FROM meshnode_blob_holders AS holder WHERE holder.blob_no = no AND site_no = ?)"
+    )
+    return tx.execute(sql, (position, site_no)).fetchone() is not None
+
+
 def clear(tx: Tx, blob_no: int) -> None:
     """Forget who has a blob."""
     tx.execute("DELETE FROM meshnode_blob_holders WHERE blob_no = ?", (blob_no,))

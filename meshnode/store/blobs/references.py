@@ -86,3 +86,9 @@ def largest_value(tx: Tx, table_no: int, key: bytes) -> int:
         " WHERE table_no = ? AND key = ? AND NOT attachment"
     )
     return int(tx.execute(sql, (table_no, key)).fetchone()[0] or 0)
+
+
+def of_row_exist(tx: Tx, table_no: int, key: bytes) -> bool:
+    """Return whether any event of a row refers to a blob."""
+    sql = "SELECT 1 FROM meshnode_blob_refs WHERE table_no = ? AND key = ? LIMIT 1"
+    return tx.execute(sql, (table_no, key)).fetchone() is not None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -46,6 +47,15 @@ def used_bytes(tx: Tx) -> int:
     sql = (
         "SELECT total(size) FROM meshnode_blobs AS blob"
         " WHERE EXISTS (SELECT 1 FROM meshnode_blob_chunks WHERE blob_no = blob.no)"
+    )
+    return int(tx.execute(sql).fetchone()[0])
+
+
+def unstarted_bytes(tx: Tx, numbers: Collection[int]) -> int:
+    """Return the size of those of these blobs that `used_bytes` does not count yet."""
+    sql = (
+        f"SELECT total(size) FROM meshnode_blobs AS blob WHERE no IN ({', '.join(map(str, numbers))})"  # noqa: S608
+        " AND NOT EXISTS (SELECT 1 FROM meshnode_blob_chunks WHERE blob_no = blob.no)"
     )
     return int(tx.execute(sql).fetchone()[0])
 

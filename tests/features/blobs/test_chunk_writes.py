@@ -45,9 +45,9 @@ async def test_a_download_stops_when_the_disk_fills_up_and_is_retried_without_th
         if part == 1:
             monkeypatch.setattr(parts, "FREE_DISK_BYTES", 2**60)
 
-    def planned(context, tx, blob):
+    def planned(context, tx, **arguments):
         steps.append(threading.current_thread().name)
-        return plan(context, tx, blob)
+        return plan(context, tx, **arguments)
 
     def recorded(*arguments):
         steps.append("recorded")

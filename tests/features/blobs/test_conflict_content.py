@@ -1,0 +1,184 @@
+"""The content that an open conflict needs outlasts retention on every device."""
+
+import pytest
+from support.blobs import Note, chunks, data, eventually, later_than, notes, read, rows_wait
+
+from meshnode import BehindError
+from meshnode.features.blobs import outgoing
+from meshnode.features.progress import report_store
+from meshnode.features.progress.report_jobs import _own_report
+from meshnode.features.retention import history_limit
+from meshnode.model.blobs import LargeValue, blob_of
+from meshnode.model.policy import DAY_MS
+from meshnode.runtime.storage import wall_ms
+from meshnode.testing import LocalMesh
+from meshnode.wire.blob_frames import Holding
+
+pytestmark = pytest.mark.slow
+
+
+async def compact(node):
+    await node.compact()
+
+
+async def evict(node):
+    await node.evict("notes", before_ms=wall_ms(), everything=True)
+
+
+async def limit_history(node):
+    await node.set_config({"history_days": 1})
+    assert await history_limit.compact_if_due(node.storage, node._mesh, wall_ms() + 2 * DAY_MS)
+
+
+async def needs(node, blob):
+    (answer,) = await node.storage.read(lambda tx: outgoing.holdings(tx, [blob], lambda *_: True))
+    return Holding.NEEDS in Holding(answer)
+
+
+async def exchanged_events(*nodes):
+    async def acknowledged():
+        peers = [peer for node in nodes for peer in await node.peers()]
+        return not any(peer.behind for peer in peers)
+
+    await eventually(acknowledged)
+
+
+async def stall(mesh, **cells):
+    """Leave b without room for a's next write to a row, and acknowledge it. Return the two tables."""
+    a, b = mesh
+    ours, theirs = await notes(a, b)
+    await ours.upsert(Note("1", "first", b"small"))
+    await mesh.wait_synced()
+    await b.set_config({"blob_quota_mib": 1})
+    await ours.patch("1", **cells)
+    await rows_wait(b)
+
+    async def has_given_up():
+        return (await b.status()).blobs.problem
+
+    await eventually(has_given_up)
+    await exchanged_events(a, b)
+    return ours, theirs
+
+
+async def choose_author(mesh):
+    _, b = mesh
+    await b.set_config({"blob_quota_mib": 0})
+    await mesh.wait_synced()
+    for conflict in await b.conflicts():
+        await b.resolve_conflict(conflict.id, prefer="a")
+    await mesh.wait_synced()
+
+
+@pytest.mark.parametrize("drop", [compact, evict, limit_history])
+@pytest.mark.parametrize("write", ["overwrite", "delete"])
+async def test_a_value_that_was_replaced_before_it_arrived_can_be_chosen(drop, write):
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        ours, theirs = await stall(mesh, data=data(1))
+        await (theirs.delete("1") if write == "delete" else theirs.patch("1", data=b"mine"))
+        await rows_wait(b, 0)
+        await exchanged_events(a, b)
+        for node in (a, a, b) if drop is compact else (a,):  # the second pass must still know of b's write
+            await drop(node)
+        assert await chunks(a) == 2
+        await choose_author(mesh)
+        assert await ours.get("1") == Note("1", "first", data(1))
+
+
+async def test_wait_covers_the_content_of_a_conflict_until_it_is_closed():
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        _, theirs = await stall(mesh, data=data(1))
+        await theirs.patch("1", data=b"mine")
+        await rows_wait(b, 0)
+        await exchanged_events(a, b)
+        assert await needs(b, LargeValue.of(data(1)).blob)
+        with pytest.raises(BehindError, match="quota"):
+            await b.wait_synced(timeout_s=0.1)
+        (conflict,) = await b.conflicts()
+        await b.resolve_conflict(conflict.id, prefer="b")
+        await mesh.wait_synced()
+        await a.compact()
+        assert await chunks(a) == 0
+
+
+async def test_a_value_is_needed_while_its_row_waits_for_another():
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        text = data(2).hex()
+        ours, theirs = await stall(mesh, data=data(1), text=text)
+        await theirs.patch("1", data=b"mine")
+        await exchanged_events(a, b)
+        for node in (a, b):
+            await node.compact()
+        await choose_author(mesh)
+        assert await ours.get("1") == Note("1", "first", data(1), text)
+
+
+async def test_an_on_demand_attachment_that_was_replaced_while_its_row_waited():
+    async with LocalMesh(attachments_on_demand=["main.notes"]) as mesh:
+        a, b = mesh
+        file = await a.add_attachment(b"file")
+        ours, theirs = await stall(mesh, data=data(1), file=file)
+        assert await needs(b, blob_of(file))
+        await theirs.patch("1", file=await b.add_attachment(b"mine"))
+        await exchanged_events(a, b)
+        await a.compact()
+        await choose_author(mesh)
+        assert await read(b, (await ours.get("1")).file, timeout_s=5) == b"file"
+
+
+async def test_an_on_demand_device_keeps_an_attachment_whose_author_has_closed_the_conflict():
+    async with LocalMesh(attachments_on_demand=["main.notes"]) as mesh:
+        a, b = mesh
+        ours, theirs = await notes(a, b)
+        await mesh.wait_synced()
+        await b.set_config({"blob_quota_mib": 1})
+        await mesh.partition()
+        await later_than(await ours.upsert(Note("1", file=await a.add_attachment(data(1)))))
+        await theirs.upsert(Note("1", file=await b.add_attachment(b"mine")))
+        await mesh.heal()
+        await eventually(a.conflicts)
+        await eventually(b.conflicts)
+        await a.resolve_conflict((await a.conflicts())[0].id, prefer="b")
+        for node in (a, b):
+            await node.compact()
+        await choose_author(mesh)
+        assert await read(b, (await ours.get("1")).file, timeout_s=5) == data(1)
+
+
+async def test_a_report_through_a_relay_lets_the_author_drop_a_replaced_value():
+    async with LocalMesh("a", "relay", "far") as mesh:
+        a, relay, far = mesh
+        ours, relayed, theirs = await notes(a, relay, far)
+        await mesh.wait_synced()
+        await mesh.partition(far)
+        await ours.upsert(Note("1", data=data(1)))
+        await a.wait_synced("relay")
+        await mesh.partition(relay, far)
+        await eventually(lambda: theirs.get("1"))
+        await theirs.patch("1", data=b"small")
+
+        def has_write(table):
+            async def arrived():
+                return (await table.get("1")).data == b"small"
+
+            return arrived
+
+        def has_report(node):
+            async def arrived():
+                stored = (await node.storage.read(report_store.read_all)).get(far.storage.engine.context.site)
+                return stored and stored.signed.content == await far.storage.read(lambda tx: _own_report(tx, set()))
+
+            return arrived
+
+        await eventually(has_write(relayed))
+        await eventually(has_report(relay))
+        await mesh.partition(a, relay)
+        await eventually(has_write(ours))
+        await eventually(has_report(a))
+        for conflict in await a.conflicts():
+            await a.acknowledge_conflict(conflict.id)
+        await a.compact()
+        assert await chunks(a) == 0
