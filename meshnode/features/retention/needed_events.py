@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from meshnode.merge.covering_set import CoveringSet
-from meshnode.merge.rows import RowState
+from meshnode.merge.rows import RowState, fold
 from meshnode.model.blobs import Blob, blob_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
@@ -73,3 +75,23 @@ class NeededByRow:
     def _is_unconfirmed(self, delete: Rank) -> bool:
         is_own = delete[SITE_OF_RANK] == self._site
         return is_own and self._unconfirmed is not None and hlc_of_rank(delete) >= self._unconfirmed
+
+
+class RowFilter:
+    """Filters one row's events, from the highest rank down.
+
+    Events that wait for content supersede only each other, because the row still shows the merged ones.
+    """
+
+    def __init__(self, filters: NeededByRow, key: bytes, state: RowState, waiting: Sequence[Event]) -> None:
+        self._ranks = {event.rank for event in waiting}
+        self._merged = self._waiting = filters.of(key, state), state
+        if waiting:
+            final = fold(state.copy(), ((event.rank, event.columns) for event in waiting)).state
+            self._waiting = filters.of(key, final), final
+
+    def examine(self, event: Event) -> tuple[bool, set[Blob], RowState]:
+        """Return whether the next lower event is needed, its unneeded blobs, and the state that it was judged by."""
+        events, state = self._waiting if event.rank in self._ranks else self._merged
+        unneeded = events.unneeded_blobs(event) if event.referring else set()
+        return events.needs(event), unneeded, state

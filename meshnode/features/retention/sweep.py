@@ -10,16 +10,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.future_data import doubtful_above
 from meshnode.features.retention.conflict_events import ConflictEvents
-from meshnode.features.retention.needed_events import NeededByRow, NeededEvents
+from meshnode.features.retention.needed_events import NeededByRow, RowFilter
 from meshnode.limits import BATCH_EVENTS
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.origin_keys import is_forged
@@ -47,16 +47,6 @@ class Row:
 
 Choice = Callable[[Event, Row], bool]
 """Decides whether to remove an event."""
-
-
-class _RowFilters(NamedTuple):
-    """The filters for one row. Its waiting events supersede only each other, because it still shows the merged ones."""
-
-    merged: NeededEvents
-    waiting: NeededEvents
-    waiting_ranks: frozenset[Rank]
-    final: RowState  # once the waiting events are merged
-    contested: set[Rank]  # the events that another member's conflict may need
 
 
 class Sweep:
@@ -91,7 +81,7 @@ class Sweep:
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
         self._place = FIRST
-        self._needed: dict[bytes, _RowFilters] = {}  # by key, for the rows at `_place`
+        self._needed: dict[bytes, tuple[RowFilter, set[Rank]]] = {}  # by key, for the rows at `_place`
         self._doubtful: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation
 
@@ -150,28 +140,18 @@ class Sweep:
             if data is None:
                 continue
             event = event_log.parse(data)
-            if not self._applies(event):
-                continue  # it does not apply (profile §9.4, §5.11), so the events that it supersedes are needed
-            key = event.key_bytes
-            if event.hlc > limit or key == self._doubtful:
-                self._doubtful = key
-                continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
-            if event.hlc.physical >= self._before_ms:
+            if not self._takes_part(event, limit):
                 continue
+            key = event.key_bytes
             if key not in withheld:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 withheld = {key: reason is not None or key in waiting}
             if key not in self._needed:
-                ranks = frozenset(waiting_rows.ranks(tx, self._table_no, key) if key in waiting else ())
-                final = self._merged(tx, key, state, ranks)
-                merged = filters.of(key, state)
-                later = filters.of(key, final) if ranks else merged
-                self._needed[key] = _RowFilters(merged, later, ranks, final, conflicts.possible_elsewhere(key))
-            row, rank = self._needed[key], event.rank
-            needs, outcome = (row.waiting, row.final) if rank in row.waiting_ranks else (row.merged, state)
-            unneeded = needs.unneeded_blobs(event) if event.referring else set()
-            needed = needs.needs(event)
-            if rank in row.contested or rank in conflicts.recorded_here(key):
+                unmerged = self._waiting_events(tx, key) if key in waiting else []
+                self._needed[key] = RowFilter(filters, key, state, unmerged), conflicts.possible_elsewhere(key)
+            row, contested = self._needed[key]
+            needed, unneeded, outcome = row.examine(event)
+            if event.rank in contested or event.rank in conflicts.recorded_here(key):
                 continue
             if unneeded and self._choice(event, Row(needed=False, withheld=withheld[key])):
                 references.release(tx, place.position, unneeded)
@@ -186,15 +166,22 @@ class Sweep:
         self._drop(tx, gone, [clocks[position] for position in gone])
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
 
+    def _takes_part(self, event: Event, limit: Hlc) -> bool:
+        """Return whether the next event may be removed, or supersede others. Clocks above `limit` are doubtful."""
+        if not self._applies(event):
+            return False  # the events that it supersedes are needed (profile §9.4, §5.11)
+        if event.hlc > limit or event.key_bytes == self._doubtful:
+            self._doubtful = event.key_bytes
+            return False  # it may be reissued, with a date that depends on the events it replaced (profile §16)
+        return event.hlc.physical < self._before_ms
+
     def _applies(self, event: Event) -> bool:
         return self._context.membership.judge(event.site, event.hlc) is None and not is_forged(event)
 
-    def _merged(self, tx: Tx, key: bytes, state: RowState, ranks: frozenset[Rank]) -> RowState:
-        """Return the state that a row will have with the events of these ranks."""
-        if not ranks:
-            return state
-        events = (event for _, event in event_log.of_row(tx, self._table_no, key) if event.rank in ranks)
-        return fold(state.copy(), ((event.rank, event.columns) for event in events if self._applies(event))).state
+    def _waiting_events(self, tx: Tx, key: bytes) -> list[Event]:
+        ranks = set(waiting_rows.ranks(tx, self._table_no, key))
+        events = (event for _, event in event_log.of_row(tx, self._table_no, key))
+        return [event for event in events if event.rank in ranks and self._applies(event)]
 
     def _drop(self, tx: Tx, gone: list[int], removed: list[tuple[bytes, Hlc]]) -> None:
         """Remove the events at these positions. `removed` holds the author and HLC of each."""
