@@ -4,7 +4,7 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from support.blobs import LARGE, Note, chunks, data, eventually, notes, notice_kinds, sql
+from support.blobs import LARGE, Note, chunks, data, eventually, later_than, notes, notice_kinds, rows_wait, sql
 
 from meshnode import BehindError, NoRoomError, UsageError
 from meshnode.engine.apply import content_retry
@@ -16,20 +16,6 @@ from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURES
-
-
-async def later_than(receipt):
-    async def later():
-        return wall_ms() > receipt.hlc[0]
-
-    await eventually(later)
-
-
-async def rows_wait(node, count=1):
-    async def waiting():
-        return (await node.status()).blobs.waiting_rows == count
-
-    await eventually(waiting)
 
 
 async def test_large_blobs_and_text_arrive_unchanged_and_are_stored_once():
@@ -101,11 +87,13 @@ async def test_a_row_stops_waiting_for_a_value_that_no_longer_wins(ending):
             await ours.delete("1")
         else:
             await (ours if ending == "replaced" else theirs).patch("1", data=b"small")
-        await mesh.wait_synced()
+        await rows_wait(b, 0)
         assert await theirs.get("1") == (None if ending == "deleted" else Note("1", "second", b"small"))
         if ending == "written here":  # this device never saw the value that it replaced
             (conflict,) = await b.conflicts()
             assert (conflict.column, conflict.theirs.kept) == ("data", False)
+            await b.acknowledge_conflict(conflict.id)
+        await mesh.wait_synced()
 
 
 @pytest.mark.slow
@@ -306,10 +294,14 @@ async def test_an_overwrite_by_a_peer_without_the_feature_is_a_conflict(monkeypa
         a, b = mesh
         ours, theirs = await notes(a, b)
         await ours.upsert(Note("1", title="first", data=data(1)))
+
+        async def has_arrived():
+            return (await ours.get("1")).title == title
+
         for title in ("edited", "edited again"):
             await a.wait_synced()
             await theirs.upsert(Note("1", title=title))
-            await b.wait_synced()
+            await eventually(has_arrived)
         (conflict,) = await a.conflicts("notes")
         assert (conflict.column, await ours.get("1")) == ("data", Note("1", title="edited again"))
         await a.resolve_conflict(conflict.id, prefer="a")
