@@ -11,10 +11,14 @@ from meshnode.engine.members.membership import add_records
 from meshnode.features.adoption import file_conflicts, lifecycle, resolution
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.model.ack_ranges import ORDERED, AckRange
 from meshnode.model.tokens import plain_name, without_internal
+from meshnode.store.delivery import ack_history
+from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.store.tables import adopted_files
+from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 from support.mesh_context import TestTime
 
@@ -152,6 +156,14 @@ class Device:
             self.received[author.number] = events[-1][0]
         return len(events)
 
+    def acknowledge(self, author):
+        """Tell an author which of its events have arrived, so that it knows that later writes came after them."""
+        site, context = self.bench.key.site, author.bench.engine.context
+        acked = AckRange(0, self.received.get(author.number, 0), self.bench.engine.context.clock, ORDERED)
+        context.transact(
+            lambda tx: ack_history.add(tx, Stream(site, context.sites.number(tx, site), PATH), [acked], (1, 1))
+        )
+
     def conflicts(self, *, everything=False):
         return self.bench.read(lambda tx: file_conflicts.page(tx, table_no=None, everything=everything, limit=10_000))
 
@@ -198,3 +210,15 @@ def open_conflicts(*members):
     """Return the open conflicts of the devices' files and engines."""
     engine = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open'"
     return [each for device in members for each in (*device.conflicts(), *device.bench.sql(engine))]
+
+
+def migrate(device, sql, version=1, *, record="PRAGMA user_version = {}", stopped=False, then=""):
+    """Run a migration and `record` its version. Run `then` before the node has seen it."""
+    if not stopped:
+        device.settle()
+    device.time.now_ms += 60_000
+    device.do(f"BEGIN; {sql}; {record.format(version)}; COMMIT", foreign_keys=False)
+    device.do(then)
+    if stopped:
+        device.restart()
+    device.settle()

@@ -26,6 +26,7 @@ from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
 
 AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
+AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
 AWAITS_CONTENT: Final = "its rows are not signed until the large values of the mesh's matching rows have arrived"
 
 
@@ -65,7 +66,8 @@ class Preparation:
             app_file.wait_until_quiet(db, session.host.pause)
             with app_file.transaction(db, write=True):
                 pass  # one of its transactions may still be open
-            session.saw_migration = not session.state.problem  # such as a lock that the application held for long
+            # Any other problem, such as a lock that the application held for long, has interrupted capture.
+            session.saw_migration = session.state.problem in ("", AWAITS_CHANGESET)
         self._prepared, session.is_announced = None, False
         if missing and not is_migrating:
             with app_file.transaction(db, write=True):

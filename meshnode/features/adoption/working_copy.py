@@ -17,7 +17,7 @@ from meshnode.features.adoption.file import app_file, id_blocks, local_children,
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.adoption.migrations.migration import RECENT_MS, await_version
-from meshnode.features.adoption.preparation import AWAITS_CONTENT, AWAITS_PEER, Preparation
+from meshnode.features.adoption.preparation import AWAITS_CHANGESET, AWAITS_CONTENT, AWAITS_PEER, Preparation
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
 from meshnode.features.adoption.sync import checkout, signing
@@ -32,7 +32,6 @@ from meshnode.store.tables.pending_rows import RowId
 NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
 NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
 QUIET_MS: Final = 30_000
-AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
 _CAPTURED_UNDER_LOCK: Final = 1000  # more new notes are captured without the lock, and the checkout starts again
 
 

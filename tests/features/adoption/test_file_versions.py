@@ -3,6 +3,7 @@
 from unittest.mock import patch
 
 import pytest
+from support import working_copies
 from support.working_copies import adopted, agreed, devices, open_conflicts, sync
 
 from meshnode.features.adoption import status
@@ -29,16 +30,8 @@ def shop(folder, key="TEXT", ledger="user_version", count=2, **request):
     return adopted(folder, schema, "INSERT INTO t VALUES (1, 5, 'one'), (2, 6, 'two')", count, **request)
 
 
-def migrate(device, sql, version=1, ledger="user_version", *, stopped=False, then=""):
-    """Run a migration, and `then` before the node has seen it."""
-    if not stopped:
-        device.settle()
-    device.time.now_ms += 60_000
-    device.do(f"BEGIN; {sql}; {LEDGERS[ledger][1].format(version)}; COMMIT", foreign_keys=False)
-    device.do(then)
-    if stopped:
-        device.restart()
-    device.settle()
+def migrate(device, sql, version=1, ledger="user_version", **options):
+    working_copies.migrate(device, sql, version, record=LEDGERS[ledger][1], **options)
 
 
 def reports(device):

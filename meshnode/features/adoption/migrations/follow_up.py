@@ -13,6 +13,7 @@ from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
+from meshnode.store.log import event_log
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
 
@@ -61,6 +62,8 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
             return []
         ours = editor != workspace.context.site
         theirs = not ours
+    elif theirs and column in provenance.rewritten and _may_be_stale_rewrite(workspace, conflict):
+        return []
     if has_won and not theirs:
         return []  # the other device restores its edit, which ends the conflict
     if not has_won and not ours:
@@ -80,6 +83,16 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     written = (each for each in reversed(events) if each.columns and column in each.columns)
     edits = (each for each in written if not provenance.is_generated(column, each.rank, (each.columns or {})[column]))
     return next((each.site for each in edits), None)
+
+
+def _may_be_stale_rewrite(workspace: Workspace, conflict: Conflict) -> bool:
+    """Return whether our value was found with a migration, and before the arrival of an edit that theirs converted."""
+    provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
+    return provenance.came_with_migration(conflict.ours.rank) and any(
+        position > conflict.position and not provenance.is_generated(column, event.rank, event.columns[column])
+        for position, event in event_log.of_row(workspace.tx, conflict.table_no, conflict.key_bytes)
+        if event.columns and column in event.columns and event.rank < conflict.theirs.rank
+    )
 
 
 def _is_generated(provenance: Provenance, column: str | None, side: Side) -> bool:

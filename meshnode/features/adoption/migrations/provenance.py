@@ -53,6 +53,10 @@ class Provenance:
             for rewrite in self._table.rewritten_by.get(column, ())
         )
 
+    def awaits_author(self, rank: Rank) -> bool:
+        """Return whether an event's author has yet to migrate to the file's version."""
+        return self._versions.compare(self._table.version_at(rank[SITE_OF_RANK]), self._own) is Order.OLDER
+
     def has_just_rewritten(self, rewritten_by: Collection[bytes]) -> bool:
         """Return whether the file's latest migration is among those that rewrote a column here."""
         return self._own is not None and self._own.id in rewritten_by

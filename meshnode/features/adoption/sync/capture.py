@@ -114,6 +114,9 @@ class Capture:
         )
         unsigned = before.unsigned or Unsigned(Action.UPDATE)
         written, unproven = self._classify(values, before, changed)
+        if unproven:  # signing compares the dropped columns with the store's, even those that were null
+            dropped = (name for name in self._binding.dropped if name not in self._binding.renamed.values())
+            after.values = {**dict.fromkeys(dropped), **before.values}
         recreated = note.deleted_ms is not None and unsigned.action is Action.UPDATE
         if written or unproven or recreated or set(after.parents) != set(before.parents):
             after.unsigned = Unsigned(

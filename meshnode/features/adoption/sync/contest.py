@@ -16,7 +16,8 @@ from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.doubts import Doubt
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
-from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.features.adoption.sync.store_rows import StoreRow, read_cell, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank
@@ -30,7 +31,19 @@ class Losers:
 
     conflicts: list[tuple[str | None, object, Version]] = field(default_factory=list)  # column, our value, the mesh's
     doubts: list[Doubt] = field(default_factory=list)
-    postponed: list[str] = field(default_factory=list)  # columns to compare once the file has been migrated further
+    postponed: list[str] = field(default_factory=list)  # columns to compare after a migration or a download
+    outdated: list[str] = field(default_factory=list)  # new columns that were computed from an outdated value
+
+
+def dropped_columns(table: BoundTable, base: BaseRow) -> list[str]:
+    """Return the columns that the file has lost since it last showed the store's version of a row."""
+    return [name for name in base.values if name not in table.cells and name not in table.key_names]
+
+
+def is_derived(binding: Binding, base: BaseRow, name: str) -> bool:
+    """Return whether a migration may have computed a cell from the row's other columns."""
+    is_filler = same_value(base.own.get(name), binding.fillers.get(name, ...))
+    return name not in base.values and name not in binding.renamed and not is_filler
 
 
 class Contest:
@@ -82,6 +95,25 @@ class Contest:
         self.record(name, value, rank)
         return written_ms(rank) <= self._at_ms
 
+    def first_value_wins(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+        """Return whether to sign a migration's value for a cell that has no event.
+
+        If the file had not shown an edit to a column that the migration dropped, the edit's author computes the cell.
+        """
+        base, stored = self._base, self._stored
+        missed = [
+            rank
+            for source in (dropped_columns(self._table, base) if is_derived(self._binding, base, name) else ())
+            if (rank := stored.state.columns.get(source)) and self._provenance.order(rank) is Order.OLDER
+            if not same_value(read_cell(self._tx, self._table, stored, source), base.values[source])
+        ]
+        if missed:
+            self._losers.outdated.append(name)
+            if not unsigned.exact:
+                theirs = Version(max(missed), None)
+                self._losers.doubts.append(Doubt(self._row, name, self._ours(value), theirs, {name: value}))
+        return not missed
+
     def record(self, name: str, value: Any, rank: Rank) -> None:
         """Record a conflict between the file's value and the store's."""
         self._losers.conflicts.append((name, value, Version(rank, self._stored.values.get(name))))
@@ -127,8 +159,8 @@ class Contest:
     def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
         """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
         dropped = (each for column, each in self._stored.state.columns.items() if column not in self._table.cells)
-        is_derived = name not in self._base.values and name not in self._binding.renamed
-        if is_derived and any(each > rank and each[SITE_OF_RANK] == self._site for each in dropped):
+        is_edited = any(each > rank and each[SITE_OF_RANK] == self._site for each in dropped)
+        if is_edited and is_derived(self._binding, self._base, name):
             return True
         return any(each.theirs.rank == rank for each in self._open_conflicts(name))
 

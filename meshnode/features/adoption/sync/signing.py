@@ -14,7 +14,7 @@ from meshnode.features.adoption.file.tables import Reference, Values, differing,
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations import doubts
 from meshnode.features.adoption.migrations.doubts import Doubt
-from meshnode.features.adoption.sync import base_rows, limits, references, store_rows
+from meshnode.features.adoption.sync import base_rows, limits, references, store_rows, unmerged
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
@@ -91,10 +91,13 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
         if not workspace.context.env.writes_paused():
             workspace.notice(UNSIGNED, table, sample)
         return []
+    if outcome.lacks_content and outcome.base is base:
+        workspace.enqueue(row, Queue.DEFERRED, at_ms)
+        return []
     tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
     base_rows.replace(tx, row, base, outcome.base)
     if outcome.base is not None and outcome.base.unsigned is not None:
-        workspace.enqueue(row, Queue.WAITING, at_ms)
+        workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
     pending_rows.add(tx, [row])
     found += outcome.losers.doubts
     for column, ours, theirs in outcome.losers.conflicts:
@@ -109,6 +112,7 @@ class _Outcome:
     base: BaseRow | None
     changes: list[LocalChange] = field(default_factory=list)
     losers: Losers = field(default_factory=Losers)
+    lacks_content: bool = False  # some of the change is decided once a large value has arrived
 
 
 class _RowSigner:
@@ -131,11 +135,29 @@ class _RowSigner:
                 workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
             elif unsigned.action is not Action.DELETE:
                 self._outcome.base = replace(self._base, unsigned=None)  # the next checkout removes it
+        elif self._await_content(unsigned):
+            self._outcome.base = self._base
         elif unsigned.action is Action.DELETE:
             self._delete()
         else:
             self._write(unsigned)
         return self._outcome
+
+    def _await_content(self, unsigned: Unsigned) -> bool:
+        """Postpone the columns that depend on a large value in transit. Return whether the whole change must wait."""
+        if unsigned.action is Action.FOUND:
+            return False  # the file may have the only copy of that value
+        workspace, outcome, stored = self._workspace, self._outcome, self._stored
+        if stored is not None and not stored.whole and unmerged.is_unreadable(workspace, self._row):
+            outcome.lacks_content = True
+            return True
+        contested = unmerged.contested_columns(workspace, self._row, self._base, unsigned)
+        if not contested:
+            return False
+        outcome.lacks_content = True
+        outcome.losers.postponed += contested
+        is_edit = unsigned.action is Action.UPDATE and stored is not None and stored.whole
+        return not is_edit or (not unsigned.written and contested == unsigned.postponed == unsigned.unproven)
 
     def _delete(self) -> None:
         stored = self._stored
@@ -175,7 +197,8 @@ class _RowSigner:
         mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
         postponed = self._outcome.losers.postponed
         later = Unsigned(Action.UPDATE, [], postponed, unsigned.exact, postponed) if postponed else None
-        self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later)
+        outdated = [*base.outdated, *self._outcome.losers.outdated]
+        self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later, outdated=outdated)
 
     def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
         """Return the payload that creates the row, or None if a delete in the store wins."""
@@ -192,10 +215,10 @@ class _RowSigner:
         self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]
     ) -> tuple[Values, list[str]]:
         """Return the cells to write, and the columns that no longer have a value of the file's own."""
-        payload, defaults = {}, []
+        payload, defaults, postponed = {}, [], self._outcome.losers.postponed
         # Other files may show a default in a cell that has no event, so even a null is a change there.
         changed = {*differing(own, stored.values, carried), *(set(unsigned.written) - stored.values.keys())}
-        for name in filter(changed.__contains__, carried):
+        for name in filter(changed.difference(postponed).__contains__, carried):
             value, rank = own.get(name), stored.state.columns.get(name)
             unproven = name in unsigned.unproven
             if value is None and unsigned.action in (Action.INSERT, *([Action.FOUND] if unproven else [])):
@@ -204,11 +227,13 @@ class _RowSigner:
                 defaults.append(name)
                 continue
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
-            if rank is None or self._contest(stored).cell_wins(unsigned, name, value, rank):
+            if rank is not None:
+                wins = self._contest(stored).cell_wins(unsigned, name, value, rank)
+            else:
+                wins = not unproven or self._contest(stored).first_value_wins(unsigned, name, value)
+            if wins:
                 payload[name] = value
-        return payload, [
-            name for name in carried if name not in defaults and name not in self._outcome.losers.postponed
-        ]
+        return payload, [name for name in carried if name not in defaults and name not in postponed]
 
     def _shows_default(self, name: str, value: Any) -> bool:
         is_carried_over = name in self._workspace.bindings[self._table.no].renamed

@@ -137,11 +137,15 @@ class Visibility:
         """Return the columns in which a value from before a migration would replace one from after it."""
         provenance, ranks = self._workspace.provenance(table), stored.state.columns
         names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
-        return [
+        outdated = [
             name
             for name in differing(base.values, stored.values, list(names))
             if name in ranks and provenance.is_outdated(name, ranks[name])
         ]
+        derived = [name for name in base.outdated if name in table.app.columns and name not in ranks]
+        if derived and any(provenance.awaits_author(rank) for name, rank in ranks.items() if name not in table.cells):
+            outdated += derived  # the author of a dropped column's value has yet to compute them
+        return outdated
 
     def _fillers(self, table: BoundTable, row: Values) -> Values:
         """Return values for the required columns that a row lacks because it was written before they were added."""
