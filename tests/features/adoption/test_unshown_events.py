@@ -195,14 +195,15 @@ def test_a_value_typed_over_a_postponed_one_is_signed_at_once(tmp_path):
 
 
 def withhold(device):
-    """Rebuild the first row while its large value is damaged, as `check --repair` does."""
+    """Lose the first row from the store, and rebuild it while its large value is damaged."""
     context = device.bench.engine.context
 
     def job(tx):
         content.drop_chunks(tx, content.find(tx, LargeValue.of(LARGE).blob), [0])
+        tx.execute("DELETE FROM t WHERE id = '1'")
         entry = context.tables.named(tx, "main", "t")
         ((key, state, reason),) = row_states.page(tx, entry.no, b"", 1)
-        rows = Rematerializer(context, tx, entry, context.destination(tx, entry), anew=True)
+        rows = Rematerializer(context, tx, entry, context.destination(tx, entry))
         rows.write([RowUpdate(key, ("1",), state, reason, state)])
         assert row_states.withheld(tx, entry.no) == [key]
 

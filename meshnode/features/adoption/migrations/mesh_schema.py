@@ -39,6 +39,11 @@ class MeshTable:
         """Yield the members whose adopted files have the table now."""
         return ((site, each, each.file) for site, each in self.by_site.items() if each.file and not each.removed)
 
+    def is_added(self, column: str) -> bool:
+        """Return whether some rows may predate a column, because a migration has added it or a file lacks it."""
+        lacking = (all(each.name != column for each in definition.columns) for _, definition, _ in self.in_files())
+        return column in self.fillers or any(lacking)
+
     def period(self, rank: Rank) -> Period | None:
         """Return the period in which an event was written, or None if it is unknown."""
         site = split_clock(rank)[2]

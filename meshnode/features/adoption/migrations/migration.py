@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -95,11 +95,16 @@ class Migration:
             name: filler
             for name in binding.added
             if name not in renamed and name not in binding.renamed
-            if (filler := columns.find_filler(self._db, table.app, name, known[name], is_fresh=session.saw_migration))
-            is not None
+            if (filler := self._filler(table, name, known[name])) is not None
         }
         after = replace(binding, renamed={**binding.renamed, **renamed}, fillers={**binding.fillers, **fillers})
         session.update(lambda workspace, _state: bindings.save(workspace.tx, table.no, session.file_no, after))
+
+    def _filler(self, table: BoundTable, name: str, known: list[Any]) -> Any:
+        """Return a new column's filler, or else its default, which tells the members that rows may predate it."""
+        found = columns.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
+        default = table.checks.defaults.get(name)
+        return default if found is None and columns.is_small(default) else found
 
 
 def _record_rewrites(workspace: Workspace, table: BoundTable, version: Version) -> None:

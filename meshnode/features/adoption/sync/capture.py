@@ -134,13 +134,15 @@ class Capture:
     def _classify(self, values: Values, before: BaseRow, changed: list[str]) -> tuple[list[str], list[str]]:
         """Split a row's changed columns into those that a user wrote, and those that a migration may have."""
         added, renamed = self._binding.added, self._binding.renamed
+        defaults, implied = self._table.checks.defaults, self._workspace.implied_defaults(self._table)
         old = [name for name in changed if name not in added]
         new = [
             name
             for name in added
             if name in self._binding.once_dropped
             or (name in renamed and renamed[name] in before.own)
-            or (name in changed and not same_value(values[name], self._table.checks.defaults.get(name)))
+            or (values[name] is None and name in defaults)
+            or (name in changed and not same_value(values[name], implied.get(name)))
         ]
         return (old, new) if self._migration is None else ([], [*old, *new])
 

@@ -202,13 +202,13 @@ class _RowSigner:
 
     def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
         """Return the payload that creates the row, or None if a delete in the store wins."""
-        table, stored = self._table, self._stored
+        stored = self._stored
         if stored is not None and stored.whole:
             for name in differing(stored.values, self._base.values, differing(stored.values, own, carried)):
                 self._contest(stored).record(name, own.get(name), stored.newest([name]))
         elif stored is not None and not self._contest(stored).row_wins(unsigned, {k: own.get(k) for k in carried}):
             return None
-        explicit = table.checks.defaults if table.token else ()  # a null that is left out would show as the default
+        explicit = self._table.checks.defaults  # a null that is left out could show as the default
         return {name: own.get(name) for name in carried if own.get(name) is not None or name in explicit}
 
     def _changed_cells(
@@ -216,12 +216,15 @@ class _RowSigner:
     ) -> tuple[Values, list[str]]:
         """Return the cells to write, and the columns that no longer have a value of the file's own."""
         payload, defaults, postponed = {}, [], self._outcome.losers.postponed
+        implied = self._workspace.implied_defaults(self._table)
         # Other files may show a default in a cell that has no event, so even a null is a change there.
-        changed = {*differing(own, stored.values, carried), *(set(unsigned.written) - stored.values.keys())}
+        explicit = {*unsigned.written, *self._table.checks.defaults} - stored.values.keys()
+        changed = {*differing(own, stored.values, carried), *explicit}
         for name in filter(changed.difference(postponed).__contains__, carried):
             value, rank = own.get(name), stored.state.columns.get(name)
             unproven = name in unsigned.unproven
-            if value is None and unsigned.action in (Action.INSERT, *([Action.FOUND] if unproven else [])):
+            is_unset = value is None and unsigned.action in (Action.INSERT, *([Action.FOUND] if unproven else []))
+            if is_unset and (rank is not None or name not in implied):
                 continue
             if unproven and rank is None and self._shows_default(name, value):
                 defaults.append(name)
@@ -236,8 +239,12 @@ class _RowSigner:
         return payload, [name for name in carried if name not in defaults and name not in postponed]
 
     def _shows_default(self, name: str, value: Any) -> bool:
-        is_carried_over = name in self._workspace.bindings[self._table.no].renamed
-        return same_value(value, self._table.checks.defaults.get(name)) and not is_carried_over
+        """Return whether every file shows this value in the column without an event."""
+        if name in self._workspace.bindings[self._table.no].renamed:
+            return False
+        if value is None:
+            return name not in self._table.checks.defaults
+        return same_value(value, self._workspace.implied_defaults(self._table).get(name))
 
     def _parent_cell(
         self,

@@ -114,8 +114,10 @@ class Visibility:
         if outdated or carried:
             values = {**values, **carried, **{name: old.values[name] for name in outdated}}
         kept = _still_kept(old, values)
-        for name, default in table.checks.defaults.items():
-            if name not in values and (table.token or table.app.columns[name].not_null):
+        is_shown = base is not None and not base.hidden
+        for name, default in self._workspace.implied_defaults(table).items():
+            # A null that the file shows without an event may be one that an earlier release left out.
+            if name not in values and not (is_shown and name not in old.own and not table.token):
                 kept.setdefault(name, default)
         kept.update(self._fillers(table, {**values, **kept}))
         order = stored.newest(table.app.claimed)[:CLOCK_BYTES] if len(table.app.uniques) > 1 or not table.token else b""

@@ -8,6 +8,7 @@ from typing import Any
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
+from meshnode.features.adoption.migrations.columns import is_small
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
 from meshnode.features.adoption.migrations.provenance import Provenance
 from meshnode.features.adoption.migrations.versions import Version
@@ -53,6 +54,7 @@ class Workspace:
         self._version = version
         self._by_name = {table.app.name: table for table in tables}
         self._provenances: dict[int, Provenance] = {}
+        self._defaults: dict[int, Values] = {}
 
     @property
     def mesh(self) -> MeshSchema:
@@ -67,6 +69,21 @@ class Workspace:
             )
             self._provenances[table.no] = Provenance(mesh.versions, defined, self._version, previous)
         return self._provenances[table.no]
+
+    def implied_defaults(self, table: BoundTable) -> Values:
+        """Return the defaults that every file shows in cells without an event.
+
+        In other columns such a cell is null, because earlier releases left the nulls out of an insert. A large default
+        is not published, so the members would not agree that its column was added.
+        """
+        if table.no not in self._defaults:
+            defined = self.mesh.table(table.schema, table.name)
+            self._defaults[table.no] = {
+                name: default
+                for name, default in table.checks.defaults.items()
+                if table.token or table.app.columns[name].not_null or (is_small(default) and defined.is_added(name))
+            }
+        return self._defaults[table.no]
 
     def parent_table(self, reference: Reference) -> BoundTable:
         return self._by_name[reference.parent]
