@@ -2,6 +2,7 @@
 
 import pytest
 from support.blobs import data, stall, supply
+from support.engines import members
 from support.working_copies import adopted, agreed, migrate, open_conflicts, sync
 
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
@@ -43,10 +44,10 @@ def write_unshown(author, receiver, delay, *statements):
     assert receiver.query("SELECT * FROM t") == before
 
 
-def deliver(*members):
-    for device in members:
+def deliver(*devices):
+    for device in devices:
         supply(device.bench.engine, LARGE)
-    sync(*members)
+    sync(*devices)
 
 
 @DELAYS
@@ -180,6 +181,20 @@ def test_other_cells_of_a_waiting_row_keep_syncing(tmp_path):
     write_unshown(a, b, "stalled", "UPDATE t SET data = ? WHERE id = 1")
     migrate(b, CENTS)
     assert ("t", "1", {"price": 100}) in b.signed()
+
+
+def test_a_postponed_value_is_signed_if_the_waiting_event_stops_counting(tmp_path):
+    a, b = shop(tmp_path)
+    cutoffs = {a.bench.key.site: a.bench.engine.context.clock}
+    write_unshown(a, b, "stalled", "UPDATE t SET price = 5, data = ? WHERE id = 1")
+    migrate(b, CENTS)
+    assert ("t", "1", {"price": 100}) not in b.signed()
+    b.bench.membership = members((each.bench.key.public_key for each in (a, b)), cutoffs=cutoffs)
+    b.restart()
+    while b.bench.engine.follow_schema():
+        pass
+    b.settle()
+    assert (b.signed()[-1], b.query(PRICES)[0]) == (("t", "1", {"price": 100}), (100,))
 
 
 def test_a_value_typed_over_a_postponed_one_is_signed_at_once(tmp_path):

@@ -1,6 +1,6 @@
 """Find the captured changes that cannot be decided yet, because the store's row waits for a large value.
 
-The store has acknowledged the waiting events, so their authors would take a change signed now for a later, informed one.
+The store has acknowledged the waiting events, so their authors would assume that a change signed now had seen them.
 """
 
 from __future__ import annotations
