@@ -114,8 +114,10 @@ class Visibility:
         if outdated or carried:
             values = {**values, **carried, **{name: old.values[name] for name in outdated}}
         kept = _still_kept(old, values)
-        for name, default in table.checks.defaults.items():
-            if name not in values and (table.token or table.app.columns[name].not_null):
+        is_shown = base is not None and not base.hidden
+        for name, default in self._workspace.implied_defaults(table).items():
+            # A null that the file shows without an event may be one that an earlier release left out.
+            if name not in values and not (is_shown and name not in old.own and not table.token):
                 kept.setdefault(name, default)
         kept.update(self._fillers(table, {**values, **kept}))
         order = stored.newest(table.app.claimed)[:CLOCK_BYTES] if len(table.app.uniques) > 1 or not table.token else b""
@@ -137,11 +139,15 @@ class Visibility:
         """Return the columns in which a value from before a migration would replace one from after it."""
         provenance, ranks = self._workspace.provenance(table), stored.state.columns
         names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
-        return [
+        outdated = [
             name
             for name in differing(base.values, stored.values, list(names))
             if name in ranks and provenance.is_outdated(name, ranks[name])
         ]
+        derived = [name for name in base.outdated if name in table.app.columns and name not in ranks]
+        if derived and any(provenance.awaits_author(rank) for name, rank in ranks.items() if name not in table.cells):
+            outdated += derived  # the author of a dropped column's value has yet to compute them
+        return outdated
 
     def _fillers(self, table: BoundTable, row: Values) -> Values:
         """Return values for the required columns that a row lacks because it was written before they were added."""
