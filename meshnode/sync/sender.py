@@ -138,7 +138,12 @@ class Sender:
 
     @property
     def _can_report_watermarks(self) -> bool:
-        return self._watermarks and not self._watermarks_refused and self._room() > 0
+        return self._wants_report and not self._watermarks_refused and self._room() > 0
+
+    @property
+    def _wants_report(self) -> bool:
+        # Every offer is delayed until the peer lists its connections, so a report would end the backlog too early.
+        return self._watermarks and (self._offer_delay is None or self.linked is not None)
 
     # --- Inputs.
 
@@ -419,7 +424,7 @@ class Sender:
     def _advance(self, now_ms: int, room: int, live_room: int = 0) -> Effect | None:
         if self._epoch is None:
             return None
-        watermarks = self._watermarks and room > 0 and _due(self._watermarks_at, now_ms, WATERMARKS_MS)
+        watermarks = self._wants_report and room > 0 and _due(self._watermarks_at, now_ms, WATERMARKS_MS)
         job = Advance(
             self._epoch,
             tuple(self._acks),

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from support.bundles import carry
 from support.pair import Node, Wire
+from support.pair import mesh as nodes
 from support.timed_mesh import TimedMesh, full
 
 from meshnode.codec import cbor
@@ -301,3 +302,14 @@ def test_watermarks_in_a_full_mesh_are_infrequent_and_reach_every_node(tmp_path:
     assert event is not None
     for end in mesh.ends:
         assert end.session.peer_watermarks[(event.site, "main", "notes")].hlc == event.hlc
+
+
+def test_the_backlog_does_not_end_before_the_relayed_events_have_arrived(tmp_path: Path) -> None:
+    author, relay, far = nodes(tmp_path, 3)
+    author.write("n1", "x")
+    meet(author, relay)
+    wire = Wire(relay, far)
+    while steps := wire.right.steps() + wire.left.steps()[::-1]:  # the relay reads `links` as late as possible
+        steps[0]()
+        assert far.rows() or wire.right.session.hello is None or wire.right.session.awaits_backlog
+    assert (far.rows(), wire.right.session.awaits_backlog) == ({"n1": "x"}, False)
