@@ -410,9 +410,10 @@ class Network:
         self._leaving.add(driver)
         self._spawn(self._finish_session(driver))
         if not any(other.peer == driver.peer for other in self.live()):
-            self._peer_states[driver.peer] = replace(
-                self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why
-            )
+            state = replace(self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why)
+            if state.awaits_backlog and ending.code is CloseCode.DUPLICATE:
+                state = replace(state, offered=None)  # `wait_synced` must hear from the connection that takes over
+            self._peer_states[driver.peer] = state
             self._finder.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
         self._broadcast_links()
         self._own_history.left(driver.peer)

@@ -14,7 +14,7 @@ from meshnode.errors import BehindError, NotFoundError
 from meshnode.features.blobs.wanted import unfinished_reason
 from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.replication.peer_status import MeshSnapshot, peer_views, wait_result
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views, wait_result
 from meshnode.home.config import DISABLED
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
@@ -100,13 +100,17 @@ class ReplicationService:
         return _with_reasons(result, await self._runtime.storage.read(unfinished_reason))
 
     async def has_caught_up(self) -> bool:
-        """Return whether this node has everything that one other member has, or is the only member."""
-        states = {site_text(site): each for site, each in self._mesh.peer_states.items()}
+        """Return whether this node has everything that one other member has, or is the only member.
+
+        Every connected member's backlog must have arrived, because the others leave out what it is expected to send.
+        """
+        linked = {site: each for site, each in self._peer_states().items() if each.linked}
         views = [view for view in await self.peers() if not view.retired]
-        for view in views:
-            state = states.get(view.site)
-            if state and state.linked and state.offered is not None and not (state.awaits_backlog or view.ahead):
-                return True
+        connected = [view for view in views if view.site in linked]
+        if not any(linked[view.site].awaits_backlog for view in connected) and any(
+            not view.ahead for view in connected
+        ):
+            return True
         streams = await self._runtime.storage.read(lambda tx: outbound_stream.streams(tx, "meshnode_inbound"))
         return not views or any(stream.path == BUNDLE_PATH for stream in streams)
 
@@ -122,6 +126,9 @@ class ReplicationService:
             )
         return await self._with_schema_report(result)
 
+    def _peer_states(self) -> dict[str, PeerState]:
+        return {site_text(site): each for site, each in self._mesh.peer_states.items()}
+
     async def _until_complete(
         self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None, greeted: bool = False
     ) -> WaitResult:
@@ -133,15 +140,15 @@ class ReplicationService:
                 async with asyncio.timeout_at(end):
                     await self._update_definitions()
             changed, begun = self._runtime.storage.changed.listen(), loop.time()
-            confirmed = {site_text(site) for site, each in self._mesh.peer_states.items() if each.offered is not None}
-            current = {site_text(site) for site, each in self._mesh.peer_states.items() if each.report_current}
+            before = self._peer_states()
+            confirmed = {site for site, each in before.items() if each.offered is not None}
+            current = {site for site, each in before.items() if each.report_current}
             views = [view for view in await self.peers() if only is None or view.site == site_text(only)]
             confirmed |= {view.site for view in views if view.via and view.site in current}
             unsure = {view.site for view in views} - confirmed if greeted else set()
             # Having a peer's newest event does not prove that its older events have arrived.
-            unsure |= {
-                site_text(site) for site, each in self._mesh.peer_states.items() if each.linked and each.awaits_backlog
-            }
+            for states in (before, self._peer_states()):  # a connection may have been replaced in between
+                unsure |= {site for site, each in states.items() if each.linked and each.awaits_backlog}
             result = await self._with_blobs(wait_result(views, live_only=live_only, unsure=unsure))
             if result.complete and not files:  # for the events that arrived during the check
                 files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
