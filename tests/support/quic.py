@@ -214,6 +214,7 @@ class Bare(QuicConnectionProtocol, Recorder):
         if self._quic._state is QuicConnectionState.DRAINING:
             self._quic._close_at = self._loop.time()
             self.transmit()
+        self.changed()  # a session ticket arrives without an event
 
     def quic_event_received(self, event: events.QuicEvent) -> None:
         self.events.append(event)
