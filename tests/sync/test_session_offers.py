@@ -97,6 +97,13 @@ def in_flight(each: Staged, data: bytes) -> Session:
     return rested(AdvanceResult(0, (StagedFrame(each, data),), False, (), seen_to=5))
 
 
+def with_links(session: Session) -> Session:
+    """Deliver the peer's first list of connections, which watermarks wait for."""
+    session.control_untrusted(wire(Links(())), NOW)
+    session.advanced(AdvanceResult(0, (), False, None, seen_to=5), NOW)
+    return session
+
+
 # --- Links.
 
 
@@ -229,7 +236,7 @@ def test_a_mismatched_ack_closes_the_connection_and_settles_nothing(
 
 
 def test_blocked_watermarks_are_retried_after_an_ack() -> None:
-    session = in_flight(AN_OFFER, OFFERED)
+    session = with_links(in_flight(AN_OFFER, OFFERED))
     at = NOW + 1_000
     assert advance(session.log_grew(at)).watermarks
     session.advanced(AdvanceResult(0, (), False, None, seen_to=5), at)
@@ -280,7 +287,7 @@ def test_deferred_watermarks_are_sent_despite_continuous_writes() -> None:
 
 
 def test_deferred_watermarks_are_sent_without_further_input() -> None:
-    session = rested()
+    session = with_links(rested())
     at = NOW + 1_000
     entry = WatermarkEntry(OWN, "main", "notes", at, 0)
     for _ in range(20):
