@@ -61,6 +61,7 @@ class FileReader:
             state.note, state.recount = newest, recount
             if Scan.MATCH in scans.values():
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
+                state.note_before_match = None
 
         session.update(finish)
         session.is_announced, session.saw_migration = True, False
@@ -72,7 +73,7 @@ class FileReader:
         """Capture every table, and return those whose rows must be counted later."""
         session, db = self._session, self._db
         if matched := [no for no, scan in scans.items() if scan is Scan.MATCH]:
-            session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched))
+            session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched, keep_queue=True))
         after, recount = (session.state.note or (0,))[0], []
         noted = app_file.noted_tables(db, after)
         for table in session.tables:
@@ -166,7 +167,9 @@ class FileReader:
             # The application is numbering from the current block meanwhile.
             return filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
 
-        matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, new_ids)
+        last = session.state.note_before_match
+        captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
+        matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids)
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
 
         def rows() -> Iterator[FileRow]:

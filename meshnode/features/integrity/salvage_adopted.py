@@ -41,7 +41,7 @@ def _state_of(row: dict[str, Any]) -> bytes | None:
     with suppress(*UNREADABLE):
         state = msgspec.msgpack.decode(row["state"], type=FileState)
         state.position, state.planned, state.note, state.problem = Position(), None, None, ""
-        state.awaits_peer, state.modified_ms = True, 0
+        state.awaits_peer, state.modified_ms, state.note_before_match = True, 0, None
         return msgspec.msgpack.encode(state)
     return None
 

@@ -85,6 +85,7 @@ class FileState(msgspec.Struct, kw_only=True):
     position: Position = Position()
     planned: Position | None = None  # a checkout that the store has recorded and the file may not have committed
     note: tuple[int, float] | None = None  # number and time of the last captured note
+    note_before_match: tuple[int, float] | None = None  # the same, kept from discarding the base until it is rebuilt
     existing: Existing = Existing.ASK
     awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
     modified_ms: int = 0  # when the existing rows were last written, at the latest

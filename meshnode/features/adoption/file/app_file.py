@@ -34,6 +34,7 @@ class Note(NamedTuple):
     written_ms: int
     inserted_ms: int | None = None  # the first insert
     deleted_ms: int | None = None  # the last delete
+    seq: int = 0  # the number of the last note
 
 
 class FileRow(NamedTuple):
@@ -192,12 +193,12 @@ def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[
     """Yield each row that has notes after this one, once, in the order of their first notes."""
     key = ", ".join(f"k{at}" for at in range(len(table.key)))
     found = db.execute(
-        f"SELECT max(at), min(CASE kind WHEN {INSERTED} THEN at END), max(CASE kind WHEN {DELETED} THEN at END), {key}"  # noqa: S608
-        f" FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
+        f"SELECT max(at), min(CASE kind WHEN {INSERTED} THEN at END), max(CASE kind WHEN {DELETED} THEN at END),"  # noqa: S608
+        f" max(seq), {key} FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
         (after, table.number),
     )
-    for written, inserted, deleted, *values in found:
-        note = Note(note_ms(written), inserted and note_ms(inserted), deleted and note_ms(deleted))
+    for written, inserted, deleted, seq, *values in found:
+        note = Note(note_ms(written), inserted and note_ms(inserted), deleted and note_ms(deleted), seq)
         yield FileRow(tuple(values), read_row(db, table, values), note)
 
 

@@ -233,10 +233,10 @@ def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None
         context.schema.definitions.clear()
 
 
-def clear_base(tx: Tx, *table_nos: int) -> None:
-    """Forget what a file holds of these tables."""
+def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
+    """Forget what a file holds of these tables. With `keep_queue`, remember which rows were not signed yet."""
     numbers = ", ".join(map(str, table_nos))
-    for name in ("base", "unsigned", "undo"):
+    for name in ("base", "undo") if keep_queue else ("base", "undo", "unsigned"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no IN ({numbers})")  # noqa: S608
     tx.execute(f"DELETE FROM meshnode_claims WHERE row_table_no IN ({numbers})")  # noqa: S608
 

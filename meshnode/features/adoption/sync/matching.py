@@ -2,7 +2,7 @@
 
 This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
 cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as
-a conflict, unless a note proves that the application has just written it. Missing rows are not deletions.
+a conflict, unless a note proves a write that is not signed yet. Missing rows are not deletions.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from meshnode.store.log import gaps, history_gaps, removed_ranges
 from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
+from meshnode.store.tables.pending_rows import RowId
 
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
@@ -49,15 +50,17 @@ class _Doubt:
 class Matcher:
     """Matches the rows of one table, over several transactions.
 
-    `synced_ms` is the time of the file's last checkout. `new_ids` returns unused ids, or raises QuestionError.
+    `synced_ms` is the time of the file's last checkout, and `captured` the number of the last note that was captured
+    before the base was discarded. `new_ids` returns unused ids, or raises QuestionError.
     """
 
     def __init__(
-        self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Callable[[], Iterator[int]]
+        self, table: BoundTable, state: FileState, synced_ms: int, captured: int, new_ids: Callable[[], Iterator[int]]
     ) -> None:
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
+        self._captured = captured
         self._new_ids = new_ids
         self._ids: Iterator[int] | None = None
         self._doubts: dict[bytes, _Doubt] = {}
@@ -71,7 +74,7 @@ class Matcher:
             if row.values is not None:
                 self._found(workspace, row.values, row.note)
             elif row.note is not None and row.note.deleted_ms is not None:
-                self._deleted(workspace, row.key, row.note.deleted_ms)
+                self._deleted(workspace, row.key, row.note, row.note.deleted_ms)
 
     def finish(self, workspace: Workspace) -> None:
         """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
@@ -96,6 +99,16 @@ class Matcher:
             base_rows.replace(tx, (table.no, key), base, after)
         for at in range(len(self._indexes)):
             tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
+        tx.execute(
+            "DELETE FROM meshnode_unsigned WHERE table_no = ?1"
+            " AND key NOT IN (SELECT key FROM meshnode_base WHERE table_no = ?1)",
+            (table.no,),
+        )
+
+    def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
+        """Return whether the store already has the noted writes. Notes stay until a checkout, but then prove nothing."""
+        queued = "SELECT 1 FROM meshnode_unsigned WHERE table_no = ? AND key = ? AND queue <> ?"
+        return note.seq <= self._captured and not workspace.tx.execute(queued, (*row, Queue.FOUND.value)).fetchall()
 
     def _found(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         table, state = self._table, self._state
@@ -107,6 +120,8 @@ class Matcher:
             key = self._by_unique_value(workspace, own) or key
         row = (table.no, table.encode_key(key))
         stored = store_rows.load(workspace.tx, table, row[1])
+        if note is not None and stored is not None and self._is_signed(workspace, row, note):
+            note = None
         if note is None and state.existing is Existing.RELEASED and stored is not None and stored.whole:
             note = Note(state.modified_ms)
         unsigned = Unsigned(Action.FOUND, unproven=list(table.app.columns))
@@ -124,7 +139,7 @@ class Matcher:
         base_rows.replace(workspace.tx, row, base_rows.get(workspace.tx, row), base)
         workspace.enqueue(row, Queue.WRITTEN if note else Queue.FOUND, note.written_ms if note else state.modified_ms)
 
-    def _deleted(self, workspace: Workspace, values: Sequence[Any], at_ms: int) -> None:
+    def _deleted(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
         """Capture a delete, unless the row was written later. That is so if the delete was captured before."""
         table, key = self._table, dict(zip(self._table.app.key_names, values, strict=True))
         if table.token is not None:
@@ -134,6 +149,8 @@ class Matcher:
                 return
             key[table.token] = seen[0]
         row = (table.no, table.encode_key(key))
+        if self._is_signed(workspace, row, note):
+            return
         stored = store_rows.load(workspace.tx, table, row[1])
         known = base_rows.get(workspace.tx, row) is not None
         if stored is not None and stored.state.exists and written_ms(stored.latest) <= at_ms and not known:
