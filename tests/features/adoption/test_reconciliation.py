@@ -1,7 +1,7 @@
 """Reconciling a file signs the application's new writes, and keeps any other difference as a conflict."""
 
 import pytest
-from support.working_copies import Killed, adopted, agreed, sync
+from support.working_copies import Killed, adopted, agreed, devices, sync
 
 from meshnode.features.adoption.sync import signing
 from meshnode.store.tables import adopted_files
@@ -91,3 +91,95 @@ def test_an_incremental_blob_write_is_kept_as_a_conflict_that_can_be_resolved(tm
     assert agreed([a, b], ROWS) == [("blob", bytes(2))]
     b.resolve(*b.conflicts(), first=True)
     assert agreed([a, b], ROWS) == [("blob", b"ab")]
+
+
+@keys
+def test_a_damaged_null_becomes_a_conflict(key, tmp_path):
+    a, b = written_by_b(tmp_path, key)
+    damage(b, "UPDATE t SET note = 0 WHERE id = 1")
+    request_repair(b)
+    assert agreed([a, b], ROWS) == [("intact", None), ("second", None)]
+    assert kept(b) == {"note": 0}
+
+
+@keys
+@pytest.mark.parametrize("origin", ["before adoption", "after adoption"])
+def test_a_backup_does_not_fill_the_nulls_of_a_row_that_reuses_an_id(key, origin, tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key=key), "INSERT INTO t VALUES (3, 'first', 'old')")
+    edit = "UPDATE t SET name = 'three'" if origin == "before adoption" else "DELETE FROM t"
+    a.do(f"{edit}; INSERT OR IGNORE INTO t VALUES (3, 'three', 'old')")
+    sync(a, b)
+    backup = b.back_up()
+    for script in ("DELETE FROM t", "INSERT INTO t VALUES (3, 'other', NULL)"):
+        a.do(script)
+        sync(a, b)
+    b.put_back(backup)
+    assert agreed([a, b], ROWS) == [("other", None)]
+    old = {"name": "three", "note": "old"}
+    assert kept(b) == (old if key == "TEXT" else {None: old})
+
+
+def test_an_edit_to_a_deleted_row_in_a_backup_does_not_reach_the_row_that_reuses_its_id(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key="INTEGER"), "INSERT INTO t VALUES (3, 'three', 'old')")
+    backup = b.back_up()
+    a.do("DELETE FROM t; INSERT INTO t VALUES (3, 'other', NULL)")
+    sync(a, b)
+    b.put_back(backup)
+    b.do("UPDATE t SET name = 'edited'")
+    assert agreed([a, b], ROWS) == [("other", None)]
+    assert kept(b) == {None: {"name": "edited", "note": "old"}}
+
+
+@keys
+def test_a_file_adds_the_values_of_a_column_that_the_author_of_the_row_lacked(key, tmp_path):
+    a, b = written_by_b(tmp_path, key)
+    b.do("ALTER TABLE t ADD COLUMN extra")
+    damage(b, "UPDATE t SET extra = name")
+    request_repair(b)
+    sync(a, b)
+    assert (b.query("SELECT extra FROM t ORDER BY id"), kept(b)) == ([("intact",), ("second",)], {})
+
+
+def older_copy(folder, key):
+    """Return a device that cleared a cell before adoption, and one whose file still has the value."""
+    a, b = devices(folder)
+    a.do(SCHEMA.format(key=key) + "INSERT INTO t VALUES (3, 'three', 'old')")
+    b.put_back(a.back_up())
+    a.do("UPDATE t SET note = NULL")
+    a.adopt()
+    b.receive(a)
+    return a, b
+
+
+@keys
+def test_an_older_copy_does_not_fill_a_cell_that_was_cleared_before_adoption(key, tmp_path):
+    a, b = older_copy(tmp_path, key)
+    b.adopt(existing="copy")
+    assert agreed([a, b], ROWS) == [("three", None)]
+    assert kept(b) == {"note": "old"}
+    b.resolve(*b.conflicts(), first=True)
+    assert agreed([a, b], ROWS) == [("three", "old")]
+
+
+def test_a_write_to_an_older_copy_keeps_the_null_that_the_file_never_saw(tmp_path):
+    a, b = older_copy(tmp_path, "TEXT")
+    b.is_caught_up = False
+    b.adopt(existing="copy")
+    b.do("UPDATE t SET note = 'typed'")
+    b.is_caught_up = True
+    assert agreed([a, b], ROWS) == [("three", "typed")]
+    assert [(each.detail.column, each.detail.second.value) for each in b.conflicts()] == [("note", None)]
+
+
+def test_an_edit_between_matching_and_signing_does_not_fill_a_null(tmp_path, monkeypatch):
+    a, b = older_copy(tmp_path, "TEXT")
+    b.is_caught_up = False
+    b.adopt(existing="copy")
+    b.is_caught_up = True
+    with monkeypatch.context() as patch:
+        patch.setattr(signing, "sign", lambda _workspace: (0, 0, True))
+        while b.copy.session.is_matching:
+            b.copy.step()
+    b.do("UPDATE t SET name = 'edited'")
+    assert agreed([a, b], ROWS) == [("edited", None)]
+    assert kept(b)["note"] == "old"

@@ -5,7 +5,7 @@ docs/working-copies.md has the rules that use these answers.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from meshnode.features.adoption.file.tables import same_value
@@ -77,6 +77,13 @@ class Provenance:
         """Return whether an event gave a new column the value that its author's migration put in every row."""
         filler = self._table.fillers.get(column, {}).get(rank[SITE_OF_RANK])
         return filler is not None and same_value(value, filler) and self.came_with_migration(rank)
+
+    def left_null(self, state: RowState, columns: Iterable[str]) -> list[str]:
+        """Return the columns that have no event although an author of the row has them. An insert omits its nulls."""
+        sites = {rank[SITE_OF_RANK] for rank in (state.upsert, *state.columns.values()) if rank is not None}
+        definitions = (self._table.by_site[site] for site in sites & self._table.by_site.keys())
+        known = {column.name for definition in definitions for column in definition.columns}
+        return [name for name in columns if name in known and name not in state.columns]
 
     def fillers(self, column: str) -> list[Any]:
         """Return the values with which members' migrations have filled a column, in the same order on every device."""

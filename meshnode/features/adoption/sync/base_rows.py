@@ -48,6 +48,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     unproven: list[str] = []  # columns that may be outdated rather than written, so the mesh's value wins
     exact: bool = False  # only migrations have changed those columns
     postponed: list[str] = []  # those of them that an earlier migration changed, and the latest did not
+    nulls: list[str] = []  # cells of a found row that the mesh left null, which the file may not have seen
 
 
 class Role(IntEnum):

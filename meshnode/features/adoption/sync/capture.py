@@ -127,6 +127,7 @@ class Capture:
                 and self._migration.exact
                 and (unsigned.exact or not unsigned.unproven),
                 postponed=[name for name in unsigned.postponed if name not in changed],
+                nulls=[name for name in unsigned.nulls if name not in changed],
             )
         if changed or after != before:
             self._save((table.no, found[0]), before, after, note.written_ms)

@@ -56,6 +56,7 @@ class Contest:
         self._row, self._base, self._stored, self._at_ms, self._losers = row, base, stored, at_ms, losers
         self._table, self._binding = workspace.tables[row[0]], workspace.bindings[row[0]]
         self._provenance = workspace.provenance(self._table)
+        self._defaults = workspace.implied_defaults(self._table)
 
     def delete_wins(self) -> bool:
         """Return whether the file's delete beats the edits that it has not seen."""
@@ -116,7 +117,8 @@ class Contest:
 
     def record(self, name: str, value: Any, rank: Rank) -> None:
         """Record a conflict between the file's value and the store's."""
-        self._losers.conflicts.append((name, value, Version(rank, self._stored.values.get(name))))
+        theirs = self._stored.values.get(name, self._defaults.get(name))
+        self._losers.conflicts.append((name, value, Version(rank, theirs)))
 
     def _unproven_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
         """Decide about a value that may be outdated, or may come from a migration."""

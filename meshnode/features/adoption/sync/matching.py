@@ -95,7 +95,9 @@ class Matcher:
             seen = [name for name in written if written_ms(stored.newest([name])) <= self._synced_ms]
             values = {**base.values, **{name: stored.values.get(name) for name in seen}}  # others become conflicts
             kept = {**base.kept, **{name: base.own.get(name) for name in written}}
-            after = replace(base, values=values, kept=kept, unsigned=Unsigned(Action.FOUND, written, unproven))
+            nulls = [name for name in base.unsigned.nulls if name not in seen]
+            unsigned = Unsigned(Action.FOUND, written, unproven, nulls=nulls)
+            after = replace(base, values=values, kept=kept, unsigned=unsigned)
             base_rows.replace(tx, (table.no, key), base, after)
         for at in range(len(self._indexes)):
             tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
@@ -106,7 +108,7 @@ class Matcher:
         )
 
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
-        """Return whether the store already has the noted writes. Notes stay until a checkout, but then prove nothing."""
+        """Return whether the noted writes are events already. Their notes stay in the file until a checkout."""
         queued = "SELECT 1 FROM meshnode_unsigned WHERE table_no = ? AND key = ? AND queue <> ?"
         return note.seq <= self._captured and not workspace.tx.execute(queued, (*row, Queue.FOUND.value)).fetchall()
 
@@ -125,6 +127,8 @@ class Matcher:
         if note is None and state.existing is Existing.RELEASED and stored is not None and stored.whole:
             note = Note(state.modified_ms)
         unsigned = Unsigned(Action.FOUND, unproven=list(table.app.columns))
+        if stored is not None:  # decided now, because this file's own columns are published before signing
+            unsigned.nulls = workspace.provenance(table).left_null(stored.state, table.app.columns)
         base = new_base(workspace, table, key, values, unsigned)
         if note is not None and stored is not None:
             changed = differing(own, stored.values, table.app.columns)
@@ -194,11 +198,19 @@ class Matcher:
                 "`--existing merge` if it is an unrelated database"
             )
         if candidates and existing not in (Existing.ASK, Existing.MERGE):
-            return next(
-                (key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms), candidates[0]
-            )
+            born = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
+            return self._most_alike(workspace, own, born or candidates)
         self._ids = self._ids or self._new_ids()
         return {column: next(self._ids), token_column: token}
+
+    def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
+        """Return the first of the rows with one id that has had the most of these values. It may be a deleted one."""
+
+        def shared_values(key: Values) -> int:
+            events = whole_rows.history(workspace.tx, self._table.no, self._table.encode_key(key))
+            return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
+
+        return keys[0] if len(keys) == 1 else max(keys, key=shared_values)
 
     def _is_equal(self, own: Values, stored: StoreRow) -> bool:
         values = {**self._table.checks.defaults, **stored.values}

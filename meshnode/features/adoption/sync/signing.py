@@ -232,6 +232,9 @@ class _RowSigner:
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
             if rank is not None:
                 wins = self._contest(stored).cell_wins(unsigned, name, value, rank)
+            elif name in unsigned.nulls and not self._shows_default(name, value):
+                self._contest(stored).record(name, value, stored.newest([name]))
+                wins = not unproven
             else:
                 wins = not unproven or self._contest(stored).first_value_wins(unsigned, name, value)
             if wins:
