@@ -55,7 +55,9 @@ def _fill(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -
         copied = copier.copy_tables(tx)
         report.losses += copier.create_all(tx, "index") + copier.create_all(tx, "view")
         refilled = _refill(store, db, file, source.damaged)
-        # Capture triggers are left out, so the node installs them again and scans the tables for missed writes.
+        if app_file.read_stamp(db) is not None:  # readable values may be damaged too, so have the file reconciled
+            db.execute("UPDATE meshnode_position SET random = randomblob(8)")
+        # Capture triggers are left out, and the node installs them again.
         report.losses += copier.create_all(tx, "trigger")
     if app_file.NOTES in source.damaged or refilled:
         report.losses.append(f"SQL writes to {path} that were not signed yet, if they were on the damaged pages")

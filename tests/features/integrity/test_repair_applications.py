@@ -7,7 +7,7 @@ import sys
 from contextlib import closing
 
 import pytest
-from support.adopted_homes import select
+from support.adopted_homes import conflicts, select
 from support.damage import execute, overwrite, pages_of, query
 from support.nodes import free_port
 from support.verbs import call, done
@@ -65,6 +65,19 @@ def test_an_adopted_database_comes_back_whole(tmp_path, name, kind, size, vacuum
     assert select(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") == [(152,)]
     execute(db, "INSERT INTO items VALUES ('new', '')")
     assert query(home, "SELECT k0 FROM meshnode_notes ORDER BY seq DESC LIMIT 1") == [("new",)]
+
+
+def test_a_damaged_value_on_a_readable_page_is_not_signed_after_a_rebuild(tmp_path):
+    home, db = adopted(tmp_path)
+    execute(db, "INSERT INTO items VALUES ('captured', 'intact')")
+    done(home, "table", "class", "items", "shared")  # captures the insert
+    execute(db, "INSERT INTO items VALUES ('uncaptured', 'new')")
+    page = pages_of(db, "by_label", "leaf")[0]
+    db.write_bytes(db.read_bytes().replace(b"capturedintact", b"capturedhntact"))
+    overwrite(db, page)
+    done(home, "check", "--repair")
+    assert query(home, "SELECT label FROM items WHERE id LIKE '%captured' ORDER BY id") == [("intact",), ("new",)]
+    assert ["hntact" in str(each) for each in conflicts(home)] == [True]
 
 
 def test_a_file_without_readable_definitions_is_left_unchanged(tmp_path):
