@@ -102,9 +102,9 @@ class Matcher:
         for at in range(len(self._indexes)):
             tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
         tx.execute(
-            "DELETE FROM meshnode_unsigned WHERE table_no = ?1"
-            " AND key NOT IN (SELECT key FROM meshnode_base WHERE table_no = ?1)",
-            (table.no,),
+            "DELETE FROM meshnode_unsigned WHERE table_no = ?"
+            " AND key NOT IN (SELECT key FROM meshnode_base WHERE table_no = ?)",
+            (table.no, table.no),
         )
 
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
