@@ -302,8 +302,9 @@ def visible_side(
         who = "ours" if ours.is_write is state.exists else "theirs" if theirs.is_write is state.exists else "neither"
         return who, None
     winner = state.columns.get(column)
-    if winner is None:
-        return "neither", None
+    if winner is None:  # a live row has null there, because an insert omits its nulls
+        nulls = (name for name, side in (("ours", ours), ("theirs", theirs)) if side.kept and side.value is None)
+        return next(nulls, "neither") if state.exists else "neither", None
     for name, side in (("ours", ours), ("theirs", theirs)):
         if side.rank == winner:
             return name, None

@@ -4,6 +4,7 @@ import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
 from meshnode.features.adoption.sync import signing
+from meshnode.features.conflicts.conflict_queries import file_sides, file_visible_side
 from meshnode.store.tables import adopted_files
 
 SCHEMA = "CREATE TABLE t (id {key} PRIMARY KEY, name, note);"
@@ -100,6 +101,10 @@ def test_a_damaged_null_becomes_a_conflict(key, tmp_path):
     request_repair(b)
     assert agreed([a, b], ROWS) == [("intact", None), ("second", None)]
     assert kept(b) == {"note": 0}
+    (conflict,) = b.conflicts()
+    shown, _ = b.bench.read(lambda tx: file_visible_side(tx, conflict))
+    sides = dict(zip(("ours", "theirs"), b.bench.read(lambda tx: file_sides(tx, conflict)), strict=True))
+    assert sides[shown].value is None
 
 
 @keys
