@@ -10,7 +10,7 @@ import msgspec
 
 from meshnode.errors import MeshError
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.retention import disk_space, maintenance
+from meshnode.features.retention import disk_space, maintenance, space_queries
 from meshnode.model.hlc import ZERO
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import row_queries
@@ -66,8 +66,10 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
         if is_cancelled():
             return False
         removed += sweep.bytes
-    if removed:
-        await maintenance.collect_blobs(storage)
+    # Large values are released from events that stay, so a pass can free space without removing any.
+    await maintenance.collect_blobs(storage)
+    total, free = await storage.read(space_queries.usage)
+    if removed or free >= total * MIN_GAIN:
         for warning in await storage.write(
             lambda engine: disk_space.shrink(engine.context, names, removed, min_gain=MIN_GAIN)
         ):

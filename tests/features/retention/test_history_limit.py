@@ -8,12 +8,13 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from support.blobs import LARGE, Note, data, notes
 from support.nodes import PATIENCE_S, TABLE, add_notes, loopback, note
 
 from meshnode import Node
 from meshnode.errors import ConfigError
 from meshnode.features.doctor import database
-from meshnode.features.retention import history_limit, sweep
+from meshnode.features.retention import disk_space, history_limit, sweep
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import storage
 
@@ -79,6 +80,19 @@ async def test_a_steady_load_levels_off_and_the_first_pass_returns_the_space(tmp
             sizes.append(await size())
         assert sizes[0] < unbounded / 2
         assert max(sizes[10:]) <= 1.05 * max(sizes[:10])
+
+
+async def test_replaced_large_values_return_their_space_although_every_event_stays(tmp_path, clock):
+    async with open_node(tmp_path, 1) as node:
+        (table,) = await notes(node)
+        for key in "xyz":
+            await table.upsert(Note(key, "kept", data(key)))
+            await table.patch(key, data=None)
+        clock.ms += 3 * DAY_MS
+        assert await compact(node, clock)
+        status = await node.status()
+        assert (status.events, status.blobs.stored) == (6, 0)
+        assert disk_space.size_on_disk(node.storage.file.path) < LARGE
 
 
 async def test_a_pass_runs_only_when_it_is_due(tmp_path, clock):
