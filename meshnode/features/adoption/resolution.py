@@ -45,7 +45,7 @@ def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, p
     elif not prefer_first:
         changes = [table.change(base.values, None)]
     elif detail.kind == Hidden.INCOMPLETE:
-        changes = repairs.restore_row(workspace, table, row[1], base.values)
+        changes = repairs.restore_row(workspace, table, row[1], base)
     else:
         changes = _restore_parents(workspace, table, base)
     file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
@@ -73,7 +73,7 @@ def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> lis
         return [table.change(stored.values, None)] if stored.state.exists else []
     cells = {name: value for name, value in cells.items() if name in table.app.columns}
     if not stored.whole:
-        return repairs.restore_row(workspace, table, row[1], base.values if base else None, cells)
+        return repairs.restore_row(workspace, table, row[1], base, cells)
     names = {*differing(cells, stored.values, cells), *(base.outdated if base else ())}
     changed = {name: value for name, value in cells.items() if name in names}
     return [table.change(stored.values, part) for part in limits.payloads(changed, len(row[1])) if part]
@@ -127,7 +127,7 @@ def _restore_parents(workspace: Workspace, table: BoundTable, base: BaseRow) -> 
             seen.add((parents.no, key))
             parent = base_rows.get(workspace.tx, (parents.no, key))
             if not stored.whole:
-                restored = repairs.restore_row(workspace, parents, key, parent.values if parent else None)
+                restored = repairs.restore_row(workspace, parents, key, parent)
                 changes += restored
                 parent = BaseRow(
                     {**stored.values, **{k: v for each in restored for k, v in (each.columns or {}).items()}}

@@ -6,7 +6,7 @@ the other author can tell that its writer had seen both sides. The stored confli
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,7 +24,7 @@ from meshnode.model.event import Cell, Event
 from meshnode.model.site import short_text
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import queries, row_states, whole_rows
+from meshnode.store.tables import deleted_values, queries, row_states, whole_rows
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.value_lookup import load_side, lookup_values
 
@@ -111,7 +111,7 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
         row = {**_undeleted(tx, entry, table, key), **wanted}
         incomplete = whole_rows.WholeRows(tx, entry, table).is_incomplete(conflict.key_bytes, state)
         if incomplete or not state.exists or (conflict.column is None and state.cleared(row)):
-            _check_restorable(tx, conflict, preferred, table.columns.keys() - row.keys())
+            _check_restorable(tx, entry, conflict, state, lacks_columns=bool(table.columns.keys() - row.keys()))
             parts = payloads(row, len(conflict.key_bytes))
             first, *rest = (LocalChange(entry.schema, entry.name, key, part) for part in parts)
             return [*insert_over(context, table, state, first), *rest]
@@ -121,15 +121,13 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     return [LocalChange(entry.schema, entry.name, key, wanted)]
 
 
-def _check_restorable(tx: Tx, conflict: Conflict, preferred: Side, missing: Collection[str]) -> None:
-    """Raise UsageError if this device deleted the row and has lost its values, which the editor still has."""
-    is_deleter = conflict.column is None and preferred.site != conflict.ours.site
-    if not (is_deleter and missing):
-        return
-    if not whole_rows.has_write_before(tx, conflict.table_no, conflict.key_bytes, conflict.position):
+def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowState, *, lacks_columns: bool) -> None:
+    """Raise UsageError if this device may lack some of the deleted row's values."""
+    key, tombstone = conflict.key_bytes, state.tombstone
+    if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
         raise UsageError(
-            "this device has dropped the deleted row's other values: resolve the conflict on the device that edited "
-            "it, or write the row directly"
+            "this device may lack some of the deleted row's values: resolve the conflict on the device that edited "
+            f"it, try again after `meshnode rehydrate {entry.text}` and `meshnode wait`, or write the row directly"
         )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState, fold
@@ -12,6 +12,7 @@ from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import deleted_values
 from meshnode.store.tables.affinity import acceptance
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.whole_rows import WholeRows, has_delete_conflict, is_whole
@@ -20,13 +21,13 @@ from meshnode.store.tables.whole_rows import WholeRows, has_delete_conflict, is_
 class NeededEvents:
     """Filters one row's events, which must be given from the highest rank down. By default it keeps the covering set.
 
-    `restorable` also keeps the values that the row had before each delete. `insert` is the rank of one more event.
+    `restorable` also keeps the values that the row had before each delete. `ranks` are those of further events.
     """
 
-    def __init__(self, *, restorable: bool = False, insert: Rank | None = None) -> None:
+    def __init__(self, *, restorable: bool = False, ranks: Collection[Rank | None] = ()) -> None:
         self._covering = CoveringSet(acceptance)
         self._restorable = restorable
-        self._insert = insert
+        self._ranks = ranks
 
     def unneeded_blobs(self, event: Event) -> set[Blob]:
         """Return the blobs that only superseded cells of the next lower event refer to. Call this before `needs`."""
@@ -36,7 +37,7 @@ class NeededEvents:
 
     def needs(self, event: Event) -> bool:
         """Return whether the next lower event must be kept."""
-        needed = self._covering.needs(event.columns) or event.rank == self._insert
+        needed = self._covering.needs(event.columns) or event.rank in self._ranks
         if event.columns is None and self._restorable:
             self._covering = CoveringSet(acceptance)
         return needed
@@ -46,31 +47,34 @@ class NeededByRow:
     """Chooses the filter for each row of a table, within one transaction.
 
     `unconfirmed` is the clock of this site's first event that a member has not confirmed. That member may be editing a
-    row that this site has deleted since.
+    row that this site has deleted since. `keeps_values` selects further deleted rows to keep restorable.
     """
 
-    def __init__(self, tx: Tx, entry: TableEntry, site: bytes, unconfirmed: Hlc | None) -> None:
+    def __init__(
+        self, tx: Tx, entry: TableEntry, site: bytes, unconfirmed: Hlc | None, keeps_values: Callable[[bytes], bool]
+    ) -> None:
         assert entry.no is not None
         self._tx = tx
         self._entry = entry
         self._table_no = entry.no
         self._site = site
         self._unconfirmed = unconfirmed
+        self._keeps_values = keeps_values
         self._table = open_replicated_table(tx, entry)
 
     def of(self, key: bytes, state: RowState) -> NeededEvents:
         """Return the filter for a row in this state."""
         if state.tombstone is None:
             return NeededEvents()
-        restorable = has_delete_conflict(self._tx, self._table_no, key)
+        restorable, insert = has_delete_conflict(self._tx, self._table_no, key), None
         if not state.exists:
-            return NeededEvents(restorable=restorable or self._is_unconfirmed(state.tombstone))
-        if isinstance(self._table, str) or is_whole(state, self._table.columns):
-            return NeededEvents(restorable=restorable)
-        # Whether this row is whole depends on its history (profile §5.10).
-        rows = WholeRows(self._tx, self._entry, self._table)
-        restorable = restorable or rows.is_incomplete(key, state)
-        return NeededEvents(restorable=restorable, insert=rows.first_insert(key, state))
+            restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)
+        elif not (isinstance(self._table, str) or is_whole(state, self._table.columns)):
+            # Whether this row is whole depends on its history (profile §5.10).
+            rows = WholeRows(self._tx, self._entry, self._table)
+            restorable, insert = restorable or rows.is_incomplete(key, state), rows.first_insert(key, state)
+        witness = deleted_values.witness(self._tx, self._table_no, key) if restorable else None
+        return NeededEvents(restorable=restorable, ranks=(insert, witness))
 
     def _is_unconfirmed(self, delete: Rank) -> bool:
         is_own = delete[SITE_OF_RANK] == self._site

@@ -7,7 +7,7 @@ skipped. An interrupted sweep leaves the log consistent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -17,6 +17,7 @@ from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.future_data import doubtful_above
 from meshnode.features.retention.conflict_events import ConflictEvents
+from meshnode.features.retention.conflict_rows import ConflictRows
 from meshnode.features.retention.needed_events import NeededByRow, RowFilter
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
@@ -28,7 +29,7 @@ from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
 from meshnode.store.log.history_gaps import Gap
-from meshnode.store.log.row_index import FIRST, RowIndex
+from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
@@ -76,12 +77,15 @@ class Sweep:
         self._unconfirmed = unconfirmed  # see `NeededByRow`
         self._announce = partial(announce_cut, until_ms=min(until_ms, before_ms), erased_ms=erased_ms)
         self._expected: tuple[AuthorSum, ...] | None = None  # the table's events before the first removal
+        self._until_ms = until_ms
         self._before_ms = before_ms
+        self._conflict_rows = ConflictRows(context)
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
         self._place = FIRST
         self._needed: dict[bytes, tuple[RowFilter, set[Rank]]] = {}  # by key, for the rows at `_place`
+        self._in_deleted_row = False  # whether the row at `_place` has a tombstone
         self._doubtful: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation
 
@@ -130,13 +134,11 @@ class Sweep:
         gaps: dict[int, Gap] = {}
         limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
-        filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed)
         conflicts, waiting = ConflictEvents(self._context, tx, entry), waiting_rows.keys(tx, self._table_no)
-        for place in places:
+        keeps_values = partial(self._keeps_values, tx, conflicts)
+        filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed, keeps_values)
+        for place in self._to_end_of_deleted_row(tx, places):
             data = event_log.read_at(tx, place.position)
-            if place.row != self._place.row:
-                self._needed.clear()
-            self._place = place
             if data is None:
                 continue
             event = event_log.parse(data)
@@ -146,6 +148,7 @@ class Sweep:
             if key not in withheld:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 withheld = {key: reason is not None or key in waiting}
+                self._in_deleted_row = state.tombstone is not None
             if key not in self._needed:
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
                 self._needed[key] = RowFilter(filters, key, state, unmerged), conflicts.possible_elsewhere(key)
@@ -165,6 +168,31 @@ class Sweep:
             self._record_gaps(tx, entry, [gaps[position] for position in gone])
         self._drop(tx, gone, [clocks[position] for position in gone])
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+
+    def _to_end_of_deleted_row(self, tx: Tx, places: Sequence[RowIndexEntry]) -> Iterator[RowIndexEntry]:
+        """Move through these places and the rest of a deleted row, so that an interruption leaves no part of it."""
+        while places:
+            for place in places:
+                if place.row != self._place.row:
+                    self._needed.clear()
+                    self._in_deleted_row = False
+                self._place = place
+                yield place
+            following = self._gathered.after(tx, self._place, BATCH_EVENTS) if self._in_deleted_row else []
+            places = [place for place in following if place.row == self._place.row]
+
+    def _keeps_values(self, tx: Tx, conflicts: ConflictEvents, key: bytes) -> bool:
+        """Return whether a deleted row keeps its last values: a conflict needs them, or one of its writes stays.
+
+        That write alone would pass for the whole row (`store/tables/deleted_values.py`).
+        """
+        writes = {at: each for at, each in event_log.of_row(tx, self._table_no, key) if each.columns is not None}
+        return bool(writes) and (
+            self._conflict_rows.includes(tx, (self._table_no, key))
+            or any(each.hlc.physical >= self._until_ms for each in writes.values())
+            or bool(conflicts.recorded_here(key) or conflicts.possible_elsewhere(key))
+            or bool(resend_queue.pending_among(tx, list(writes)))
+        )
 
     def _takes_part(self, event: Event, limit: Hlc) -> bool:
         """Return whether the next event may be removed, or supersede others. Clocks above `limit` are doubtful."""

@@ -115,11 +115,6 @@ def has_delete_conflict(tx: Tx, table_no: int, key: bytes) -> bool:
     return bool(tx.execute(query, (table_no, key)).fetchall())
 
 
-def has_write_before(tx: Tx, table_no: int, key: bytes, position: int) -> bool:
-    """Return whether the log still has a write to the row before this position."""
-    return any(at < position and event.columns is not None for at, event in event_log.of_row(tx, table_no, key))
-
-
 def history(tx: Tx, table_no: int, key: bytes) -> list[Event]:
     """Return the logged events of a row, oldest first, with the large values whose content is here."""
     return [_loaded(tx, event) if event.referring else event for _, event in event_log.of_row(tx, table_no, key)]

@@ -209,6 +209,18 @@ async def test_a_deleter_that_lost_the_row_leaves_restoring_it_to_the_editor(tmp
         assert await shown(a) == await shown(b) == [Note("n", "Oat milk", "2 l")]
 
 
+async def test_an_editor_that_lost_the_row_leaves_restoring_it_to_the_deleter(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await start(mesh, "n")
+        assert (await b.evict("notes", before_ms=wall_ms(), everything=True)).events == 1
+        await delete_then_edit(mesh, a, b, "n")
+        with pytest.raises(UsageError, match="meshnode rehydrate notes"):
+            await resolve(b, "n", prefer="b")
+        await resolve(a, "n", prefer="b")
+        await mesh.sync()
+        assert await shown(a) == await shown(b) == [Note("n", "Oat milk", "2 l")]
+
+
 async def test_compaction_does_not_hide_a_reused_key_after_an_upgrade(tmp_path: Path) -> None:
     async with devices(tmp_path) as mesh:
         a, b = await start(mesh, "n")

@@ -15,7 +15,7 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import limits, references, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
@@ -24,13 +24,13 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
-from meshnode.store.log import removed_ranges, watermarks
-from meshnode.store.tables import token_keys, whole_rows
+from meshnode.store.log import watermarks
+from meshnode.store.tables import deleted_values, token_keys, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 
-class MissingContentError(UsageError):
-    """A row cannot be brought back, because this device lacks one of its large values."""
+class MissingValuesError(UsageError):
+    """A row cannot be brought back, because this device may lack some of its values."""
 
 
 class Repairs:
@@ -76,15 +76,11 @@ class Repairs:
             ours = stored.newest((*reference.columns, reference.cell))[SITE_OF_RANK] == site != tombstone[SITE_OF_RANK]
             if not ours or parent_row in self._repaired or parent_row in self._changes:
                 continue
-            known = self._before.get(parent_row)
-            recoverable = known is not None or not removed_ranges.any_of(
-                workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED)
-            )
-            if not (recoverable and self._can_repair(row, (table.no, tombstone))):
+            if not self._can_repair(row, (table.no, tombstone)):
                 continue
             try:
-                changes = restore_row(workspace, table, key, known.values if known else None)
-            except MissingContentError:
+                changes = restore_row(workspace, table, key, self._before.get(parent_row))
+            except MissingValuesError:
                 self.postponed.add(row)
             else:
                 self._changes[parent_row] = changes
@@ -159,20 +155,33 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
 
 
 def restore_row(
-    workspace: Workspace, table: BoundTable, key: bytes, known: Values | None = None, edit: Values | None = None
+    workspace: Workspace, table: BoundTable, key: bytes, base: BaseRow | None, edit: Values | None = None
 ) -> list[LocalChange]:
     """Return the changes that bring a deleted or incomplete row back whole, with `edit` applied.
 
-    `known` is the row as the file last had it. It has the values whose events have left the log.
-    Raises MissingContentError.
+    `base` is the row as the file last had it. It has the values whose events have left the log.
+    Raises MissingValuesError rather than return part of the row.
     """
-    stored = store_rows.load(workspace.tx, table, key)
+    tx, stored = workspace.tx, store_rows.load(workspace.tx, table, key)
     if stored is None:
         return []
-    logged = whole_rows.undeleted(whole_rows.history(workspace.tx, table.no, key))
-    values = {**(known or {}), **logged, **stored.values, **(edit or {})}
+    logged = {**whole_rows.undeleted(whole_rows.history(tx, table.no, key)), **stored.values}
+    values = {**(base.values if base else {}), **logged, **(edit or {})}
+    for name, former in workspace.bindings[table.no].renamed.items():
+        if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed
+            values.setdefault(name, values[former])
+    # An incomplete row's base has more than the log only if the file showed the whole row until the edit arrived.
+    has_whole_base = base is not None and (base.hidden is not Hidden.INCOMPLETE or base.values.keys() - logged.keys())
+    lacks_columns = not has_whole_base and bool(table.app.columns.keys() - values.keys())
+    entry, tombstone = workspace.context.tables.numbered(tx, table.no), stored.state.tombstone
+    if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
+        raise MissingValuesError(
+            f"this device may lack some values of the deleted row in table {table.app.name!r}: resolve the conflict "
+            f"on a device that has the row's history, or try again after `meshnode rehydrate {entry.text}` and "
+            "`meshnode wait`"
+        )
     if LargeValue in map(type, values.values()):
-        raise MissingContentError(
+        raise MissingValuesError(
             f"a large value of this row of table {table.app.name!r} has not arrived: try again after `meshnode wait`"
         )
     return create_row(

@@ -1,0 +1,69 @@
+"""Decide whether the log has all the values that a delete took from a row (profile §5.6).
+
+An insert may leave out its nulls, so a column without an event is either null or lost. Retention and catch-ups drop a
+deleted row's last values all together or not at all. A write that the log had before the delete, and still has,
+therefore shows that they are all here. That write is the row's *witness*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.log import event_log, history_gaps, watermarks
+from meshnode.store.log.gaps import has_declined_history
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry
+
+
+def are_known(tx: Tx, entry: TableEntry, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
+    """Return whether a deleted row can be restored whole. `lacks_columns` says that no value was found for some."""
+    assert entry.no is not None
+    events = _since_insert(event_log.of_row(tx, entry.no, key))
+    delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
+    gaps = [gap for gap in history_gaps.of_table(tx, entry) if hlc_of_rank(delete).physical <= gap.exact_from_ms]
+    skipped = (history_gaps.ARRIVING, history_gaps.NOT_SENT) if has_declined_history(tx) else (history_gaps.ARRIVING,)
+    if any(gap.reason in skipped and not history_gaps.is_closed(tx, entry, gap) for gap in gaps):
+        return False  # a skipped event may have overwritten the values that are here
+    if not lacks_columns:
+        return True
+    if _witness(events) is not None:
+        gaps = [gap for gap in gaps if gap.exact_from_ms == history_gaps.NEVER]  # these took current values too
+    elif not any(event.rank < delete for _, event in events) or not _arrived_in_order(tx, entry.no, delete):
+        return False
+    return all(history_gaps.is_closed(tx, entry, gap) for gap in gaps)
+
+
+def witness(tx: Tx, table_no: int, key: bytes) -> Rank | None:
+    """Return the rank of a deleted row's witness, or None if it has none."""
+    return _witness(_since_insert(event_log.of_row(tx, table_no, key)))
+
+
+def _witness(events: Sequence[tuple[int, Event]]) -> Rank | None:
+    deletes = [(position, event.rank) for position, event in events if event.columns is None]
+    if not deletes:
+        return None
+    logged, rank = min(position for position, _ in deletes), deletes[0][1]
+    return max((event.rank for position, event in events if position < logged and event.rank < rank), default=None)
+
+
+def _since_insert(events: Sequence[tuple[int, Event]]) -> Sequence[tuple[int, Event]]:
+    """Return the events from the last time that a site wrote a key again after deleting it."""
+    start, deleter = 0, None
+    for index, (_, event) in enumerate(events):
+        if event.columns is None:
+            deleter = event.site
+        elif event.site == deleter:
+            start, deleter = index, None
+    return events[start:]
+
+
+def _arrived_in_order(tx: Tx, table_no: int, delete: Rank) -> bool:
+    """Return whether the deleter's earlier events are here. A delete can overtake them."""
+    site = delete[SITE_OF_RANK]
+    site_no = SiteNumbers().find(tx, site)
+    group = None if site_no is None else watermarks.load(tx, site_no, table_no)
+    return site == meta.read_bytes(tx, meta.SITE) or (group is not None and group.reached >= hlc_of_rank(delete))

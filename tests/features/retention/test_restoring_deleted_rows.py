@@ -1,0 +1,218 @@
+"""A deleted row of an adopted file comes back whole or not at all, whatever history was dropped."""
+
+import pytest
+from support.working_copies import adopted, agreed, migrate, sync
+
+from meshnode.engine.members.history_cuts import announce_cut
+from meshnode.errors import UsageError
+from meshnode.features.adoption.sync.batches import GIVE_UP_MS
+from meshnode.features.retention import eviction, sweep
+from meshnode.model.hlc import Hlc
+from meshnode.store.log import gaps, history_gaps
+from meshnode.store.log.history_gaps import Gap
+
+FAMILY = """
+    CREATE TABLE g (id TEXT PRIMARY KEY, name, unset);
+    CREATE TABLE p (id INTEGER PRIMARY KEY, g REFERENCES g ON DELETE CASCADE, name, note, unset);
+    CREATE TABLE c (id TEXT PRIMARY KEY, p NOT NULL REFERENCES p ON DELETE {}, body)"""
+ROWS = """
+    INSERT INTO g VALUES ('g', 'top', NULL), ('other', 'unrelated', NULL);
+    INSERT INTO p VALUES (1, 'g', 'one', 'n1', NULL), (2, 'other', 'two', 'n2', NULL)"""
+PARENT = (1, "g", "one", "n1", None)
+ADD_CHILD = "INSERT INTO c VALUES ('c', 1, 'child')"
+
+
+def family(folder, count=2, on_delete="CASCADE"):
+    return adopted(folder, FAMILY.format(on_delete), ROWS, count)
+
+
+def run(job):
+    while job.step():
+        pass
+    job.finish()
+    return job.events
+
+
+def compact(device):
+    return sum(run(eviction.compaction(device.bench.engine.context, "main", name)) for name in "gpc")
+
+
+def evict(device, before_ms=None, *, everything=False):
+    device.time.now_ms += 10
+    context, horizon = device.bench.engine.context, Hlc(before_ms or device.time.now_ms, 0)
+    return sum(run(eviction.evict(context, "main", name, horizon, everything=everything)) for name in "gpc")
+
+
+def write(device, sql):
+    device.do(sql)
+    device.settle()
+
+
+def restore(device, kind="orphan"):
+    (conflict,) = (each for each in device.conflicts() if each.detail.kind == kind)
+    device.resolve(conflict, first=True)
+
+
+def assert_refused(device, kind="orphan"):
+    before = device.conflicts(), device.signed()
+    with pytest.raises(UsageError, match=r"on a device that has the row's history.*meshnode rehydrate p"):
+        restore(device, kind)
+    assert (device.conflicts(), device.signed()) == before
+
+
+@pytest.mark.parametrize("drop", [compact, evict])
+@pytest.mark.parametrize("resolver", [0, 1])
+def test_an_orphan_keeps_the_values_of_its_deleted_ancestors_and_no_others(tmp_path, drop, resolver):
+    a, b = both = family(tmp_path)
+    write(b, ADD_CHILD)
+    write(a, "DELETE FROM g")
+    sync(a, b)
+    assert [drop(a), drop(b)] == [2, 2]  # the inserts of the unrelated rows
+    restore(both[resolver])
+    assert agreed(both, "SELECT * FROM g") == [("g", "top", None)]
+    assert agreed(both, "SELECT * FROM p") == [PARENT]
+    assert agreed(both, "SELECT * FROM c") == [("c", 1, "child")]
+
+
+def test_the_values_are_kept_after_acknowledging_and_dropped_after_resolving(tmp_path):
+    a, b = family(tmp_path)
+    write(b, ADD_CHILD)
+    write(a, "DELETE FROM p WHERE id = 1")
+    sync(a, b)
+    a.bench.sql("UPDATE meshnode_file_conflicts SET status = 'acknowledged'")
+    assert compact(a) == 0
+    b.resolve(*b.conflicts(), first=False)
+    sync(a, b)
+    assert compact(a) == 2
+
+
+def test_an_incomplete_row_keeps_the_values_of_its_deleted_parent(tmp_path):
+    a, b, c = everyone = family(tmp_path, 3)
+    write(a, "DELETE FROM g")
+    write(b, "UPDATE p SET name = 'edit' WHERE id = 1")
+    sync(*everyone)
+    assert compact(c) == 2
+    restore(c, "incomplete")
+    restore(c)
+    assert agreed(everyone, "SELECT * FROM g") == [("g", "top", None)]
+    assert agreed(everyone, "SELECT * FROM p") == [(1, "g", "edit", "n1", None)]
+
+
+@pytest.mark.parametrize("edit", ["", "UPDATE p SET name = 'one!' WHERE id = 1"], ids=["no write", "late edit"])
+def test_a_device_that_dropped_the_parent_refuses_until_it_has_the_history_again(tmp_path, edit):
+    a, b, c = everyone = family(tmp_path, 3)
+    write(b, f"{ADD_CHILD}; {edit}")
+    write(a, "DELETE FROM p")
+    sync(a, c)
+    compact(c)
+    sync(*everyone)
+    assert_refused(c)
+    c.received.clear()
+    sync(*everyone)
+    c.time.now_ms += GIVE_UP_MS + 1  # no watermark tells it that the resent changeset has ended
+    restore(c)
+    assert agreed(everyone, "SELECT * FROM p") == [(1, "g", "one!" if edit else "one", "n1", None)]
+
+
+def test_an_incomplete_row_is_restored_only_by_a_device_that_has_the_rest(tmp_path):
+    a, b, c = everyone = family(tmp_path, 3)
+    evict(b, everything=True)  # its file still has the row
+    write(a, "DELETE FROM p")
+    sync(a, c)
+    compact(c)
+    write(b, "UPDATE p SET name = 'edit' WHERE id = 1")
+    sync(*everyone)
+    assert_refused(c, "incomplete")
+    restore(b, "incomplete")
+    assert agreed(everyone, "SELECT * FROM p") == [(1, "g", "edit", "n1", None)]
+
+
+@pytest.mark.parametrize("everything", [False, True])
+def test_an_eviction_between_two_writes_does_not_leave_part_of_a_row(tmp_path, everything):
+    a, b = family(tmp_path)
+    horizon_ms = a.time.now_ms + 1
+    write(a, "UPDATE p SET name = 'later' WHERE id = 1")
+    write(a, "DELETE FROM p")
+    evict(a, horizon_ms, everything=everything)
+    write(b, ADD_CHILD)
+    sync(a, b)
+    if everything:
+        assert_refused(a)
+    restore(b if everything else a)
+    assert agreed([a, b], "SELECT * FROM p") == [(1, "g", "later", "n1", None)]
+
+
+def test_an_interrupted_compaction_does_not_leave_part_of_a_row(tmp_path, monkeypatch):
+    a, b = family(tmp_path)
+    write(a, "UPDATE p SET unset = 'set' WHERE id = 1")
+    write(a, "DELETE FROM p WHERE id = 1")
+    monkeypatch.setattr(sweep, "BATCH_EVENTS", 1)
+    job = eviction.compaction(a.bench.engine.context, "main", "p")
+    while not job.events:
+        job.step()
+    job.finish()
+    write(b, ADD_CHILD)
+    sync(a, b)
+    assert_refused(a)
+
+
+def test_compaction_keeps_the_proof_that_a_missing_column_is_null(tmp_path):
+    a, b = family(tmp_path)
+    write(b, f"{ADD_CHILD}; UPDATE g SET name = 'edit' WHERE id = 'g'")  # supersedes the whole insert
+    write(a, "DELETE FROM g")
+    sync(a, b)
+    compact(a)
+    restore(a)
+    assert agreed([a, b], "SELECT * FROM g") == [("g", "edit", None)]
+
+
+def test_restoring_waits_for_history_that_is_still_arriving(tmp_path):
+    a, b = family(tmp_path)
+    write(b, ADD_CHILD)
+    write(a, "DELETE FROM p")
+    sync(a, b)
+    b.transact(lambda _, tx: history_gaps.record(tx, None, Gap(history_gaps.ARRIVING, b.time.now_ms, b.time.now_ms)))
+    assert_refused(b)
+    b.transact(lambda _, tx: history_gaps.end_arriving(tx))
+    restore(b)
+    assert agreed([a, b], "SELECT * FROM p") == [PARENT]
+
+
+def test_a_device_that_declined_history_does_not_restore_an_outdated_row(tmp_path):
+    a, b = family(tmp_path)
+    write(b, ADD_CHILD)
+    write(a, "UPDATE p SET note = 'later' WHERE id = 1")
+    b.received[a.number] = a.own_log()[-1][0]  # the catch-up leaves that out
+    write(a, "DELETE FROM p")
+    a.transact(lambda context, tx: announce_cut(context, tx, context.tables.named(tx, "main", "p")))
+    b.transact(lambda _, tx: gaps.note_declined_history(tx))
+    sync(a, b)
+    assert_refused(b)
+    restore(a)
+    assert agreed([a, b], "SELECT note FROM p") == [("later",)]
+
+
+def test_the_automatic_repair_works_on_a_device_that_compacted_other_rows(tmp_path):
+    a, b = family(tmp_path, on_delete="RESTRICT")
+    write(b, "DELETE FROM p WHERE id = 2")
+    assert compact(b) == 1
+    write(b, ADD_CHILD)
+    write(a, "UPDATE p SET note = 'n1!' WHERE id = 1")
+    write(a, "DELETE FROM p WHERE id = 1")
+    _, delete = a.own_log()[-1]
+    b.bench.deliver([delete], peer=a.number, author_stream=False)
+    b.settle()  # the file drops the parent, and the repair waits for the update
+    write(a, "INSERT INTO p (id) VALUES (3)")  # moves the watermark past the delete
+    assert agreed([a, b], "SELECT * FROM p WHERE id = 1") == [(1, "g", "one", "n1!", None)]
+
+
+def test_a_row_that_was_deleted_before_a_column_was_renamed_keeps_that_value(tmp_path):
+    a, b = family(tmp_path)
+    write(b, ADD_CHILD)
+    write(a, "DELETE FROM p WHERE id = 1")
+    sync(a, b)
+    for device in (a, b):
+        migrate(device, "ALTER TABLE p RENAME COLUMN note TO remark")
+    sync(a, b)
+    restore(a)
+    assert agreed([a, b], "SELECT * FROM p WHERE id = 1") == [PARENT]
