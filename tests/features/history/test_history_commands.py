@@ -108,10 +108,12 @@ async def test_an_attached_app_queries_and_reverts_its_own_schema(tmp_path):
             "DELETE FROM items": "only a SELECT",
             "SELECT 1; SELECT 2": "one statement",
             "PRAGMA query_only = OFF": "only a SELECT",
-            "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n": "time limit",
         }.items():
             with pytest.raises(UsageError, match=error):
-                await app.run_query(sql, timeout_s=0.01)
+                await app.run_query(sql)
+        endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+        with pytest.raises(UsageError, match="time limit"):
+            await app.run_query(endless, timeout_s=0.01)
         with pytest.raises(UsageError, match="64 MiB"):
             await app.run_query("SELECT zeroblob(34000000) FROM (VALUES (1), (2))")
         with pytest.raises(UsageError, match="too big"):
