@@ -102,16 +102,16 @@ class ReplicationService:
     async def has_caught_up(self) -> bool:
         """Return whether this node has everything that one other member has, or is the only member.
 
-        Every connected member's backlog must have arrived, because the others leave out what it is expected to send.
+        A member leaves out what it expects the other connected members to send, so none of them may be sending.
         """
         linked = {site: each for site, each in self._peer_states().items() if each.linked}
         views = [view for view in await self.peers() if not view.retired]
-        connected = [view for view in views if view.site in linked]
-        if not any(linked[view.site].awaits_backlog for view in connected) and any(
-            not view.ahead for view in connected
-        ):
-            return True
         streams = await self._runtime.storage.read(lambda tx: outbound_stream.streams(tx, "meshnode_inbound"))
+        opened = {site_text(stream.peer) for stream in streams}  # a member whose sending is paused opens none
+        unfinished = [view for view in views if view.site in linked and linked[view.site].awaits_backlog]
+        finished = [view for view in views if view.site in linked and view not in unfinished and not view.ahead]
+        if finished and not any(view.ahead or view.site in opened for view in unfinished):
+            return True
         return not views or any(stream.path == BUNDLE_PATH for stream in streams)
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:

@@ -1,7 +1,7 @@
 """A node is not in sync with a peer whose backlog has yet to end, even if it knows of no missing event."""
 
 import pytest
-from support.nodes import until
+from support.nodes import linked, until
 
 from meshnode import BehindError
 from meshnode.errors import CloseCode
@@ -46,3 +46,13 @@ async def test_a_connection_that_is_replaced_during_the_backlog_confirms_nothing
         await until(a, replace_connection)
         with pytest.raises(BehindError):
             await a.wait_synced(timeout_s=0.2)
+
+
+async def test_a_member_whose_sending_is_paused_does_not_keep_a_new_device_from_catching_up():
+    async with LocalMesh("a", "paused") as mesh:
+        a, paused = mesh
+        await mesh.wait_synced()
+        paused._network._stop_publishing(await site_of(a))
+        new = await mesh.add("new")
+        await linked(new, a, paused)
+        await until(new, new._services.replication.has_caught_up, 20)
