@@ -5,6 +5,9 @@ from itertools import permutations
 import pytest
 from support.working_copies import adopted, agreed, devices, migrate, open_conflicts, sync
 
+from meshnode.features.adoption.migrations.migration import Migration
+from meshnode.features.adoption.sync.capture import Capture
+
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 OLD = "CREATE TABLE t (id {key} PRIMARY KEY, title)"
 NEW = "CREATE TABLE t (id {key} PRIMARY KEY, title, extra DEFAULT 1)"
@@ -113,3 +116,18 @@ def test_a_value_that_is_found_at_adoption_reaches_a_cell_without_an_event(added
     b.query("INSERT INTO t VALUES (1, 'one', ?)", value)
     b.adopt()
     assert agreed([a, b], EXTRAS) == [(value,)]
+
+
+def test_a_default_that_an_earlier_release_added_survives_putting_back_a_backup(tmp_path, monkeypatch):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, name)", "INSERT INTO t VALUES ('1', 'x')")
+    with monkeypatch.context() as patch:
+        patch.setattr(Migration, "_filler", lambda *_: None)  # it published nothing about the column
+        patch.setattr(Capture, "_classify", lambda *_: ([], []))  # and signed no default
+        for device in (a, b):
+            device.do("ALTER TABLE t ADD status DEFAULT 'new'")
+        sync(a, b)
+    backup = b.back_up()
+    a.do("INSERT INTO t VALUES ('2', 'y', 'done')")
+    sync(a, b)
+    b.put_back(backup)
+    assert (agreed((a, b), "SELECT status FROM t ORDER BY id"), b.conflicts()) == ([("new",), ("done",)], [])

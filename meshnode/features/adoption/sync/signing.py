@@ -232,7 +232,7 @@ class _RowSigner:
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
             if rank is not None:
                 wins = self._contest(stored).cell_wins(unsigned, name, value, rank)
-            elif name in unsigned.nulls and not self._shows_default(name, value):
+            elif name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
                 self._contest(stored).record(name, value, stored.newest([name]))
                 wins = not unproven
             else:
