@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -15,15 +16,17 @@ from meshnode.features.adoption.file import app_file, id_blocks, ledgers, schema
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
-from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import empty_file, table_set
 from meshnode.features.adoption.session import FileChangedError, Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.store.blobs import waiting_rows
+from meshnode.model.blobs import LargeValue
+from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
+from meshnode.store.tables.pending_rows import RowId
 
 AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
 AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
@@ -41,6 +44,7 @@ class Preparation:
         self._prepared: tuple[Catalog, FileOptions] | None = None
         self._raised = False  # the sequences were just raised, even if the application has since chosen other ids
         self._mismatched: set[int] = set()
+        self._in_file: set[RowId] = set()  # waiting rows that the file has too
 
     @property
     def problem(self) -> str:
@@ -101,7 +105,7 @@ class Preparation:
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
         if tables and session.state.awaits_peer and not session.host.caught_up():
             return AWAITS_PEER
-        if any(self._may_have_waiting_row(db, table) for table in tables):
+        if [table for table in tables if self._awaits_content(db, table)]:  # every table may supply some
             return AWAITS_CONTENT
         if not (tables and session.state.awaits_peer):
             return ""
@@ -114,14 +118,20 @@ class Preparation:
         session.update(job)
         raise FileChangedError  # the mesh may have turned out to use another key form
 
-    def _may_have_waiting_row(self, db: sqlite3.Connection, table: BoundTable) -> bool:
-        """Return whether a row of the file may match one that waits for content, and so would pass for a new one."""
+    def _awaits_content(self, db: sqlite3.Connection, table: BoundTable) -> bool:
+        """Return whether a row of the file may match one that waits for content, and so would pass for a new one.
+
+        The file may have that content itself, which then need not be downloaded.
+        """
         session = self._session
-        waiting = session.run(lambda workspace: waiting_rows.keys(workspace.tx, table.no))
-        if session.state.existing is Existing.MERGE:  # rows also match by their unique values
-            return bool(waiting)
-        keys: Iterator[Any] = map(cbor.load_untrusted, waiting)  # validated when they were stored
-        return any(app_file.read_row(db, table.app, [key.get(name) for name in table.app.key_names]) for key in keys)
+        waiting = {(table.no, key) for key in session.run(lambda workspace: waiting_rows.keys(workspace.tx, table.no))}
+        for row in waiting - self._in_file:
+            key: Any = cbor.load_untrusted(row[1])  # validated when it was stored
+            if values := app_file.read_row(db, table.app, [key.get(name) for name in table.app.key_names]):
+                session.run(partial(_supply_content, values))
+                self._in_file.add(row)
+        # In a merge, rows also match by their unique values.
+        return bool(waiting if session.state.existing is Existing.MERGE else waiting & self._in_file)
 
     def _is_migrating(self, db: sqlite3.Connection, catalog: Catalog) -> bool:
         """Return whether the application has changed the schema or the version since the last round."""
@@ -192,6 +202,7 @@ class Preparation:
         state.position, state.note = session.next_position(workspace, known), None
         state.version = None  # another version now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
+        self._in_file.clear()
 
     def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str]) -> None:
         session = self._session
@@ -239,3 +250,10 @@ class Preparation:
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
         ]
+
+
+def _supply_content(row: Values, workspace: Workspace) -> None:
+    """Store those of a row's values that are missing blobs."""
+    for value in row.values():
+        if isinstance(value, str | bytes) and content.find(workspace.tx, LargeValue.of(value).blob) is not None:
+            large_values.store(workspace.tx, value)
