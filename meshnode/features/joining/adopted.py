@@ -24,7 +24,10 @@ from meshnode.store.tables.adopted_files import Existing
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
 _RESOLVE: Final = "unresolved conflicts: resolve or acknowledge them first (`meshnode conflicts`)"
-_UPGRADE: Final = "changes that its file does not show yet: upgrade the application on this device, or release the file"
+_UPGRADE: Final = (
+    "changes that its file does not show yet: let missing large values arrive (`meshnode wait`), upgrade the "
+    "application on this device, or release the file"
+)
 _NOT_IN_FILE: Final = {
     "SELECT DISTINCT table_no FROM meshnode_conflicts WHERE status = 'open'": _RESOLVE,
     "SELECT DISTINCT table_no FROM meshnode_file_conflicts WHERE status = 'open'": _RESOLVE,

@@ -6,6 +6,8 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 
 from meshnode.errors import UsageError
 from meshnode.features.adoption.preparation import AWAITS_CONTENT
+from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.batches import next_batch
 from meshnode.store.tables.adopted_files import Existing
 
 SCHEMA = "CREATE TABLE t(id TEXT PRIMARY KEY, name, data); CREATE TABLE log(id TEXT PRIMARY KEY)"
@@ -144,8 +146,9 @@ def family(device):
             "UPDATE photo SET album = '2' WHERE id = 1",
         ),
         ("UPDATE photo SET album = NULL, data = ?", "DELETE FROM album"),
+        ("INSERT INTO album VALUES(2, ?)", "UPDATE photo SET album = '2'", "DELETE FROM album WHERE id = 1"),
     ],
-    ids=["children of a waiting parent", "former parent of a waiting child"],
+    ids=["children of a waiting parent", "former parent of a waiting child", "former parent of a delayed child"],
 )
 def test_rows_that_depend_on_stalled_content_stay_as_they_were(tmp_path, key, action, statements):
     b, a = adopted(tmp_path, FAMILY.format(key=key, action=action), FAMILY_ROWS)
@@ -185,3 +188,27 @@ def test_a_conflict_stays_open_if_its_row_cannot_come_back_yet(tmp_path):
     supply(b.bench.engine, data(1))
     b.resolve(*b.conflicts(), first=True)
     assert agreed((a, b), "SELECT * FROM t") == [("x", "edited", data(1))]
+
+
+@pytest.mark.parametrize("last", ["NULL", "?"], ids=["free", "waiting"])
+def test_a_chain_of_rows_is_followed_once(tmp_path, monkeypatch, last):
+    a, b = adopted(
+        tmp_path, "CREATE TABLE t(id INTEGER PRIMARY KEY, next REFERENCES t DEFERRABLE INITIALLY DEFERRED, data)"
+    )
+    chain = (f"INSERT INTO t VALUES({at}, {at + 1}, NULL)" for at in range(1, 100))
+    write(a, data(1), *chain, f"INSERT INTO t VALUES(100, NULL, {last})", "INSERT INTO t VALUES(101, NULL, ?)")
+    a.settle()
+    b.receive(a)
+    stall(b.bench.engine, data(1))
+    loaded, load = [], store_rows.load
+    monkeypatch.setattr(store_rows, "load", lambda *row: loaded.append(row) or load(*row))
+    batch = b.copy.session.run(next_batch)
+    assert len(batch.rows) == (101 if last == "NULL" else 2)
+    assert len(loaded) <= 101
+
+
+def test_a_copy_of_the_file_supplies_the_content_that_it_has(tmp_path):
+    insert = "INSERT INTO t VALUES('x', 'n', ?)"
+    a, b = newcomer(tmp_path, SCHEMA, [insert], [insert, "INSERT INTO log VALUES('new')"])
+    supply(b.bench.engine)
+    assert (agreed((a, b), "SELECT * FROM log"), b.settle(), open_conflicts(a, b)) == ([("new",)], "", [])

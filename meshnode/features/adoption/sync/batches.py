@@ -44,10 +44,10 @@ def next_batch(workspace: Workspace) -> Batch:
     rows: dict[RowId, None] = {}
     more, waits = False, ContentWaits(workspace)
     for row in pending_rows.of_file(tx, workspace.file_no):
-        if row not in delayed and row not in rows and not waits.holds(row):
+        if row not in delayed and row not in rows and not waits.delays(row):
             if more := len(rows) >= BATCH_ROWS or size >= BATCH_BYTES:
                 break
-            taken = {each: None for each in _connected(workspace, [row], [], seen) if not waits.holds(each)}
+            taken = {each: None for each in _connected(workspace, [row], [], seen) if not waits.delays(each)}
             size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
             rows.update(taken)
     sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"

@@ -1,76 +1,66 @@
-"""Hold back the changes that would break a foreign key to or from a row that waits for a large value.
+"""Delay the changes that would break a foreign key to or from a row that waits for a large value.
 
 Otherwise the file would show the child with a null reference, or hide it, as if another device had deleted its parent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import Role
 from meshnode.features.adoption.sync.repairs import parent_key
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
 
 class ContentWaits:
-    """The rows that stay as they are during one checkout."""
+    """Finds the queued rows that stay as they are during one checkout."""
 
     def __init__(self, workspace: Workspace) -> None:
         self._workspace = workspace
-        self._lacks_parent: dict[RowId, bool] = {}
-        self._absent: set[RowId] = set()  # waiting rows that the file does not have yet
-        self._needed: set[RowId] = set()  # deleted rows that the earlier version of a waiting row refers to
-        if any(table.app.references for table in workspace.tables.values()):
-            for no in workspace.tables:
-                for key in waiting_rows.keys(workspace.tx, no):
-                    self._add((no, key))
+        self._known: dict[RowId, bool] = {}
+        children = [table for table in workspace.tables.values() if table.app.references]
+        parents = [workspace.parent_table(each) for table in children for each in table.app.references]
+        self._tables = {table.no for table in (*children, *parents)}
+        self._waiting = {(no, key) for no in self._tables for key in waiting_rows.keys(workspace.tx, no)}
 
-    def holds(self, row: RowId) -> bool:
-        """Return whether a queued row must stay in the queue."""
-        return row in self._needed or bool(self._absent and self._needs_absent_row(row))
-
-    def _add(self, waiting: RowId) -> None:
-        if not self._is_shown(waiting):
-            self._absent.add(waiting)
-        todo = [waiting]
+    def delays(self, row: RowId) -> bool:
+        """Return whether a row's change depends on a waiting row, directly or through others."""
+        if not self._waiting or row[0] not in self._tables:
+            return False
+        reached_from: dict[RowId, RowId | None] = {row: None}
+        todo = [] if row in self._known else [row]
         while todo:
-            row = todo.pop()
-            base = base_rows.get(self._workspace.tx, row)
-            for parent in self._parents(row, base.own) if base is not None and not base.hidden else ():
-                state = row_states.get(self._workspace.tx, *parent)  # a forgotten row has none, and is never kept
-                if state is not None and not state.exists and parent not in self._needed:
-                    self._needed.add(parent)
-                    todo.append(parent)
+            current = todo.pop()
+            for other in self._prerequisites(current):
+                if other in self._waiting or self._known.get(other):
+                    self._mark_path(current, reached_from)
+                    return True
+                if other not in reached_from and other not in self._known:
+                    reached_from[other] = current
+                    todo.append(other)
+        for each in reached_from:
+            self._known.setdefault(each, False)
+        return self._known[row]
 
-    def _needs_absent_row(self, row: RowId) -> bool:
-        """Return whether a row refers to an absent one, directly or through others that the file does not have."""
-        seen, todo = {row}, [row]
-        while todo:
-            child = todo.pop()
-            known = self._lacks_parent.get(child)
-            parents = self._stored_parents(child) if known is None else set()
-            if known or not self._absent.isdisjoint(parents):
-                self._lacks_parent[row] = True
-                return True
-            todo += [each for each in parents - seen if not self._is_shown(each)]
-            seen |= parents
-        self._lacks_parent[row] = False
-        return False
+    def _mark_path(self, row: RowId | None, reached_from: dict[RowId, RowId | None]) -> None:
+        while row is not None:
+            self._known[row], row = True, reached_from[row]
 
-    def _stored_parents(self, row: RowId) -> set[RowId]:
-        table = self._workspace.tables.get(row[0])
-        stored = store_rows.load(self._workspace.tx, table, row[1]) if table and table.app.references else None
-        return set(self._parents(row, stored.values)) if stored is not None and stored.whole else set()
-
-    def _parents(self, row: RowId, values: Values) -> Iterator[RowId]:
-        workspace = self._workspace
-        for reference in workspace.tables[row[0]].app.references:
-            if (key := parent_key(workspace, reference, values)) is not None:
-                yield workspace.parent_table(reference).no, key
+    def _prerequisites(self, row: RowId) -> list[RowId]:
+        """Return the rows that must change first: a live row's new parents, or the children of a deleted one."""
+        workspace, tx, table = self._workspace, self._workspace.tx, self._workspace.tables[row[0]]
+        stored = store_rows.load(tx, table, row[1])
+        if stored is None:
+            return []  # a forgotten row is removed at once
+        if stored.whole:
+            keys = ((each, parent_key(workspace, each, stored.values)) for each in table.app.references)
+            parents = ((workspace.parent_table(reference).no, key) for reference, key in keys if key is not None)
+            return [each for each in parents if not self._is_shown(each)]
+        base = base_rows.get(tx, row)
+        claims = base.claims if base is not None and not base.hidden else []
+        children = (child for claim in claims for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD))
+        return [each for each in children if each[0] in workspace.tables and self._is_shown(each)]
 
     def _is_shown(self, row: RowId) -> bool:
         base = base_rows.get(self._workspace.tx, row)
