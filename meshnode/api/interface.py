@@ -607,9 +607,9 @@ class Operations:
         The device is backed up first, and a failure changes nothing. An invite to its own mesh has no effect.
 
         Raises UsageError if its mesh has other members, unless `leave_members` confirms that they stay behind, and if
-        it has rows and `merge` is false. It also does if the device lacks large values or attachments of its rows,
-        unless `leave_content` confirms that those stay behind. `name` renames the device. `timeout_s` limits the search
-        for the inviter.
+        it has rows and `merge` is false. It also raises UsageError if the device lacks large values or attachments of
+        its rows, unless `leave_content` confirms that those stay behind. `name` renames the device. `timeout_s` limits
+        the search for the inviter.
         """
 
     @operation("joining", raises=(PairingError, MembershipError, BusyError), waits=True)

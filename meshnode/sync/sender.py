@@ -142,7 +142,7 @@ class Sender:
 
     @property
     def _wants_report(self) -> bool:
-        # Every offer is delayed until the peer lists its connections, so a report would end the backlog too early.
+        # The peer takes our first watermarks for the end of our backlog, and no offer is sent before its `links`.
         return self._watermarks and (self._offer_delay is None or self.linked is not None)
 
     # --- Inputs.

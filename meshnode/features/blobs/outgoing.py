@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.features.blobs.row_needs import RowId, RowNeeds
+from meshnode.features.blobs.row_needs import RowNeeds
 from meshnode.features.blobs.wanted import needed_blobs, replicated_tables, wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.store.blobs import content, holders, references, waiting_rows
 from meshnode.store.blobs.content import StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.wire.blob_frames import Holding
 
 

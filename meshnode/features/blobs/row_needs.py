@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cached_property
-from typing import TypeAlias
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import OpenPair
@@ -16,11 +15,9 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import row_states
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_event, lookup_values
 from meshnode.store.tables.whole_rows import undeleted
-
-RowId: TypeAlias = tuple[int, bytes]
-"""A table number and an encoded key."""
 
 
 class RowNeeds:

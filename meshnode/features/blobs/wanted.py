@@ -61,7 +61,7 @@ def _needed(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
 
 
 def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:
-    """Return the numbers of the blobs whose room history must leave free, if the quota cannot take all wanted ones."""
+    """Return the numbers of the blobs that get quota before replaced values do, if it is too small for all."""
     quota = settings.read(tx).quota_bytes
     if not quota or settings.used_bytes(tx) + settings.unstarted_bytes(tx, [each.no for each in wanted]) <= quota:
         return frozenset()
