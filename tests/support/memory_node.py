@@ -309,12 +309,26 @@ class MemoryNode:
         return states[0] if states else InvitedView(state=seen)
 
     async def join(
-        self, invite: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 60.0
+        self,
+        invite: str,
+        *,
+        merge: bool = True,
+        leave_members: bool = False,
+        leave_content: bool = False,
+        name: str = "",
+        timeout_s: float = 60.0,
     ) -> JoinView:
         raise PairingError("the inviter cannot be reached")
 
     async def pair(
-        self, device: str, *, merge: bool = True, leave_members: bool = False, name: str = "", timeout_s: float = 30.0
+        self,
+        device: str,
+        *,
+        merge: bool = True,
+        leave_members: bool = False,
+        leave_content: bool = False,
+        name: str = "",
+        timeout_s: float = 30.0,
     ) -> JoinView:
         if not merge:
             raise UsageError("there is already a node in this home, and it has rows")
