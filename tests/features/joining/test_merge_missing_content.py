@@ -90,7 +90,7 @@ async def test_the_losing_value_of_an_open_conflict_prevents_a_merge(nodes: Node
     a, b, c = nodes
     await add_attachment(a, b)
     await b.set_online(False)
-    await a.put("notes", {"id": "attached"}, {"file": str(await a.add_attachment(b"loses"))})
+    await a.put("notes", {"id": "attached"}, {"file": str(await a.add_attachment(data(1)))})
     written_ms = wall_ms()
 
     async def is_later() -> bool:
@@ -99,7 +99,7 @@ async def test_the_losing_value_of_an_open_conflict_prevents_a_merge(nodes: Node
     await eventually(is_later)
     await b.put("notes", {"id": "attached"}, {"file": str(await b.add_attachment(b"wins"))})
     await b.set_online(True)
-    await synced(a, b)
+    await eventually(b.conflicts)  # b wants the losing attachment, but has no room for it
     with pytest.raises(UsageError, match=REFUSAL):
         await b.join(await invite(c), leave_members=True)
 
