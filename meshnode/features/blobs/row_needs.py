@@ -16,7 +16,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import lookup_event, lookup_values
+from meshnode.store.tables.value_lookup import lookup_values, waiting_events
 from meshnode.store.tables.whole_rows import undeleted
 
 
@@ -63,7 +63,7 @@ class RowNeeds:
             tx, sites = self._tx, self._sites
             state = row_states.get(tx, *row)
             current = lookup_values(tx, sites, state.columns if state else {})
-            events = filter(None, (lookup_event(tx, sites, rank) for rank in waiting_rows.ranks(tx, *row)))
+            events = waiting_events(tx, sites, *row)
             waiting = fold(None, ((event.rank, event.columns) for event in events)).values
             self._values[row] = _blobs_in([*current.values(), *waiting.values()])
         return self._values[row]

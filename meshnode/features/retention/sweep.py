@@ -33,6 +33,7 @@ from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
+from meshnode.store.tables.value_lookup import waiting_events
 
 SCAN_ROWS: Final = 4096  # log rows per transaction
 _NAME_BYTES: Final = 8
@@ -207,9 +208,7 @@ class Sweep:
         return self._context.membership.judge(event.site, event.hlc) is None and not is_forged(event)
 
     def _waiting_events(self, tx: Tx, key: bytes) -> list[Event]:
-        ranks = set(waiting_rows.ranks(tx, self._table_no, key))
-        events = (event for _, event in event_log.of_row(tx, self._table_no, key))
-        return [event for event in events if event.rank in ranks and self._applies(event)]
+        return list(filter(self._applies, waiting_events(tx, self._context.sites, self._table_no, key)))
 
     def _drop(self, tx: Tx, gone: list[int], removed: list[tuple[bytes, Hlc]]) -> None:
         """Remove the events at these positions. `removed` holds the author and HLC of each."""

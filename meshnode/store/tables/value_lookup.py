@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from meshnode.model.conflict import Side, WrittenValue
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank, hlc_of_rank
-from meshnode.store.blobs import large_values
+from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
@@ -62,6 +62,11 @@ def _current_columns(tx: Tx, event: Event) -> Mapping[str, Cell]:
         return event.columns or {}
     names = {name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (entry.text,))}
     return renames.with_current_names(event.columns or {}, renames.aliases(known, names))
+
+
+def waiting_events(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> list[Event]:
+    """Return a row's logged events that wait for a large value, in the order of their arrival."""
+    return [event for rank in waiting_rows.ranks(tx, table_no, key) if (event := lookup_event(tx, sites, rank))]
 
 
 def lookup_event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:

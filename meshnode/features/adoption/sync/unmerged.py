@@ -11,7 +11,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import lookup_event
+from meshnode.store.tables.value_lookup import waiting_events
 
 
 def is_unreadable(workspace: Workspace, row: RowId) -> bool:
@@ -22,8 +22,7 @@ def is_unreadable(workspace: Workspace, row: RowId) -> bool:
 
 def contested_columns(workspace: Workspace, row: RowId, base: BaseRow, unsigned: Unsigned) -> list[str]:
     """Return the columns that a migration may have written, and whose outcome depends on the row's waiting events."""
-    ranks = waiting_rows.ranks(workspace.tx, *row) if unsigned.unproven else []
-    events = [event for rank in ranks if (event := lookup_event(workspace.tx, workspace.context.sites, rank))]
+    events = waiting_events(workspace.tx, workspace.context.sites, *row) if unsigned.unproven else []
     if not events:
         return []
     if unsigned.action is not Action.UPDATE or any(event.columns is None for event in events):
