@@ -96,7 +96,7 @@ class Preparation:
         self._install(db, catalog, numbered, None if expected else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
-    def delay_matching(self, db: sqlite3.Connection) -> str:
+    def matching_problem(self, db: sqlite3.Connection) -> str:
         """Return why the file's existing rows may not be matched with the store yet, or an empty string."""
         session = self._session
         if not session.state.awaits_peer and session.state.existing in (Existing.COPY, Existing.CURRENT):
@@ -105,7 +105,8 @@ class Preparation:
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
         if tables and session.state.awaits_peer and not session.host.caught_up():
             return AWAITS_PEER
-        if [table for table in tables if self._awaits_content(db, table)]:  # every table may supply some
+        waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
+        if waiting:
             return AWAITS_CONTENT
         if not (tables and session.state.awaits_peer):
             return ""

@@ -98,8 +98,8 @@ class WorkingCopy:
         version, was_behind = session.state.version, session.is_behind
         with app_file.transaction(db):
             session.verify(db)
-            if reason := self._preparation.delay_matching(db):
-                return Step(problem=reason, retry=True)
+            if problem := self._preparation.matching_problem(db):
+                return Step(problem=problem, retry=True)
             captured = self._capture(db)
             overflowed = captured and any(
                 id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered

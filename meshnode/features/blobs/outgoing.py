@@ -36,12 +36,12 @@ def servable(tx: Tx, blob: Blob, allowed: TableFilter) -> StoredBlob | None:
 def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
     """Answer a peer's question about blobs.
 
-    No blob of an unsettled row is confirmed, because the peer may then drop content that a conflict turns out to need.
+    While a row lacks content, none of its blobs is confirmed: the peer could then drop one that a conflict needs.
     """
     numbers = {blob: stored.no for blob in blobs if (stored := content.find(tx, blob))}
     needed = {each.blob for each in needed_blobs(tx, list(numbers.values()))}
-    if unsettled := _unsettled_rows(tx):
-        needed.update(blob for blob, no in numbers.items() if not unsettled.isdisjoint(references.rows(tx, no)))
+    if lacking := _rows_lacking_content(tx):
+        needed.update(blob for blob, no in numbers.items() if not lacking.isdisjoint(references.rows(tx, no)))
 
     def holding(blob: Blob) -> Holding:
         serves = Holding.SERVES if servable(tx, blob, allowed) else Holding.NONE
@@ -50,7 +50,7 @@ def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
     return bytes(map(holding, blobs))
 
 
-def _unsettled_rows(tx: Tx) -> set[RowId]:
+def _rows_lacking_content(tx: Tx) -> set[RowId]:
     """Return the replicated rows that wait for content, or have an open conflict that does."""
     tables = {each.no for each in replicated_tables(tx) if each.registered and each.no is not None}
     rows = {(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}

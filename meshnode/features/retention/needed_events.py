@@ -21,7 +21,7 @@ from meshnode.store.tables.whole_rows import WholeRows, has_delete_conflict, is_
 class NeededEvents:
     """Filters one row's events, which must be given from the highest rank down. By default it keeps the covering set.
 
-    `restorable` also keeps the values that the row had before each delete. `ranks` are those of further events.
+    `restorable` also keeps the values that the row had before each delete. `ranks` selects more events to keep.
     """
 
     def __init__(self, *, restorable: bool = False, ranks: Collection[Rank | None] = ()) -> None:

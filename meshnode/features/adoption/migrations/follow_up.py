@@ -86,7 +86,7 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
 
 
 def _may_be_stale_rewrite(workspace: Workspace, conflict: Conflict) -> bool:
-    """Return whether our value was found with a migration, and before the arrival of an edit that theirs converted."""
+    """Return whether our value may come from a migration that missed an edit, which the other side has converted."""
     provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
     return provenance.came_with_migration(conflict.ours.rank) and any(
         position > conflict.position and not provenance.is_generated(column, event.rank, event.columns[column])

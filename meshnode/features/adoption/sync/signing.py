@@ -157,7 +157,8 @@ class _RowSigner:
         outcome.lacks_content = True
         outcome.losers.postponed += contested
         is_edit = unsigned.action is Action.UPDATE and stored is not None and stored.whole
-        return not is_edit or (not unsigned.written and contested == unsigned.postponed == unsigned.unproven)
+        already_postponed = not unsigned.written and contested == unsigned.postponed == unsigned.unproven
+        return not is_edit or already_postponed
 
     def _delete(self) -> None:
         stored = self._stored

@@ -131,7 +131,7 @@ class Visibility:
         return replace(base, problem=problem)  # the last valid version, from which a repair starts
 
     def _is_valid(self, row: RowId, base: BaseRow) -> bool:
-        """Return whether a hidden row could be shown as it is, but for its rivals and parents."""
+        """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
         checks = self._workspace.tables[row[0]].checks
         return not (base.hidden in _UNFIT or row in self._rejected or checks.problem(base.own))
 
