@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.lan import Lan
-from support.lan_mesh import LanMesh, eventually, links_to, row_at
+from support.lan_mesh import LanMesh, discovery_on, links_to, row_at
 from support.launch import event, launch
 from support.lines import Lines
 from support.nodes import TABLE, Process
@@ -61,7 +61,7 @@ async def test_a_flood_uses_little_cpu_and_members_still_connect(homes: list[Pat
         mesh = LanMesh(lan, homes[:2], tmp_path)
         hostile = await asyncio.to_thread(spoofer, lan, Home.load(homes[MEMBER]))
         async with mesh.node(NODE) as node:
-            await eventually(lambda: _discovers(node))
+            await discovery_on(node.client)
             used, resident = cpu_s(node), resident_mb(node)
             hostile.tell("begin")
             async with mesh.node(MEMBER) as member:
@@ -79,7 +79,3 @@ async def test_a_flood_uses_little_cpu_and_members_still_connect(homes: list[Pat
             assert resident < GROWTH_MOST_MB
             assert told["to_strangers"] == 0
             assert told["to_member"] <= DATAGRAMS_OF_A_DIAL * (1 + told["seconds"])
-
-
-async def _discovers(node: Process) -> bool:
-    return (await node.client.status()).discovery == "on"

@@ -43,5 +43,6 @@ async def test_a_member_connects_during_a_handshake_flood(tmp_path: Path) -> Non
             assert opened["answered"] > 0
             assert a._network is not None
             assert a._network._transports.authenticator.handshaking <= 64
+            await linked(a, b)  # each side reports the connection once it has the other's hello
             assert [peer.linked for peer in await a.peers()] == [True]
         assert await flood.wait() == 0

@@ -10,12 +10,15 @@ from pathlib import Path
 
 import pytest
 from support.lan import Lan
+from support.lan_mesh import discovery_on, links_to
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, take
 
 from meshnode.api.interface import Operations
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
+
+NAMES = ("one", "two", "three")
 
 
 def without_addresses(invite: str) -> str:
@@ -34,7 +37,7 @@ def join(lan: Lan, host: int, home: Path, invite: str) -> subprocess.Popen[str]:
 
 
 async def test_three_hosts_discover_pair_and_sync(tmp_path: Path) -> None:
-    homes = [tmp_path / name for name in ("one", "two", "three")]
+    homes = [tmp_path / name for name in NAMES]
     with Lan(3) as lan:
         nodes = [
             Process(home, "--name", home.name, before=["ip", "netns", "exec", lan.namespace(host)])
@@ -68,7 +71,9 @@ async def _everybody_with_everybody(nodes: list[Operations]) -> None:
     digests = [await node.digest() for node in nodes]
     assert digests[0] == digests[1] == digests[2]
     assert digests[0][0].rows == 1 + len(nodes)
-    for node in nodes:
+    for name, node in zip(NAMES, nodes, strict=True):
+        await links_to(node, *set(NAMES) - {name})  # rows may be relayed before every direct connection exists
+        await discovery_on(node)
         status = await node.status()
         assert (status.discovery, [peer.linked for peer in status.peers]) == ("on", [True, True])
         assert all(peer.address is not None for peer in status.peers)

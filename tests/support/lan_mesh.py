@@ -88,6 +88,15 @@ async def links_to(node: Operations, *names: str, seconds: float = PATIENCE_S) -
     return await eventually(holds, seconds)
 
 
+async def discovery_on(node: Operations) -> None:
+    """Wait until the node's mDNS discovery has started and reports no problem."""
+
+    async def holds() -> bool:
+        return (await node.status()).discovery == "on"
+
+    await eventually(holds)
+
+
 async def row_at(node: Operations, key: str, *, seconds: float = PATIENCE_S) -> float:
     """Wait until the node has the row with this id."""
 
