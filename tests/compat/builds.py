@@ -17,8 +17,24 @@ from support.ports import free_port
 
 ROOT = Path(__file__).parents[2]
 DATA = Path(__file__).parent / "data"
-RELEASE = "f2b9135"
-FORMATS = {1: "17fe770", 2: "11a0d4d", 4: "82e0b96", 5: "f6675da", 6: RELEASE}  # format 3 was never released
+FORMATS = {  # a commit that writes each database format
+    1: "17fe770",
+    2: "11a0d4d",
+    4: "82e0b96",
+    5: "f6675da",
+    6: "f2b9135",
+    7: "c9d2d28",
+    8: "b670877",
+    10: "730a27b",
+    11: "a8c7ede",
+}
+RELEASES = {
+    "f2b9135": 6,
+    "a8c7ede": 11,
+}  # with their formats; surface and sync are tested against each
+OLDEST_RELEASE = next(iter(RELEASES))  # has no table definitions, working copies or blobs
+WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
+BLOB_FORMAT = 10
 PASSPHRASE = "correct horse é"
 TIMEOUT_S = 120
 

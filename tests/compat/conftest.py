@@ -4,7 +4,7 @@ from functools import cache
 
 import pytest
 
-from compat.builds import DATA, checkout, has_commit
+from compat.builds import DATA, RELEASES, ROOT, checkout, has_commit
 
 
 @pytest.fixture
@@ -31,3 +31,16 @@ def build_of(tmp_path_factory):
         return checkout(commit, tmp_path_factory.mktemp(commit))
 
     return build_of
+
+
+@pytest.fixture(params=RELEASES)
+def release(request):
+    """Return the commit of each release in turn."""
+    return request.param
+
+
+@pytest.fixture(params=["release-first", "current-first"])
+def builds(request, release, build_of):
+    """Return a release's build and the current one, in both orders."""
+    old = build_of(release)
+    return (old, ROOT) if request.param == "release-first" else (ROOT, old)

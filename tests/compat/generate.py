@@ -16,9 +16,23 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from compat.builds import DATA, FORMATS, PASSPHRASE, RELEASE, Device, checkout, python, sql, until
+from compat import full_home
+from compat.builds import (
+    DATA,
+    FORMATS,
+    OLDEST_RELEASE,
+    PASSPHRASE,
+    RELEASES,
+    WORKING_COPY_FORMAT,
+    Device,
+    checkout,
+    python,
+    sql,
+    until,
+)
 
 ENCRYPTED_FORMATS = (4, 6)  # not every format, because encrypted databases do not compress
+OLD_ADOPTIONS = (FORMATS[5], OLDEST_RELEASE, FORMATS[7])  # builds that keep the store inside the adopted file
 NOTES = ("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEXT", "--column", "n:INTEGER")
 LATER = ("table", "add", "later", "--key", "id:TEXT")
 APP_SCHEMA = """
@@ -83,7 +97,7 @@ def write_mesh(folder, build, number):
     if number in ENCRYPTED_FORMATS:
         write_vault(Device(folder / "vault", build))
     if number >= 5:
-        adopt(desk)
+        adopt(desk, number)
     commands = ["status", "peers", "digest", "rows notes"] + (["members", "conflicts", "events"] if number >= 4 else [])
     return {command: desk.json(*command.split()) for command in commands}
 
@@ -94,13 +108,16 @@ def write_vault(vault):
         vault.run(*words, "--passphrase-fd", "0", stdin=PASSPHRASE)
 
 
-def adopt(device):
+def adopt(device, number):
     database = device.home / "app.db"
     sql(database, "CREATE TABLE items (id TEXT PRIMARY KEY, value)")
     sql(database, "INSERT INTO items VALUES ('signed', x'00ff')")
     device.run("adopt", database)
+    if number >= WORKING_COPY_FORMAT:
+        full_home.use_relative_paths(device)
+    else:
+        use_relative_path(device)
     sql(database, "INSERT INTO items VALUES ('unsigned', 0.1)")
-    use_relative_path(device)
 
 
 def use_relative_path(device):
@@ -165,21 +182,28 @@ def archive(name, commit, write):
         folder = Path(scratch) / "content"
         folder.mkdir()
         expected = write(folder, checkout(commit, Path(scratch) / "build"))
-        (folder / "expected.json").write_text(json.dumps(expected, indent=1))
+        (folder / "expected.json").write_text(json.dumps(expected, indent=1).replace(str(folder), "."))
         with tarfile.open(target, "w:xz") as tar:
             tar.add(folder, ".")
 
 
+def snapshot_surface(commit):
+    target = DATA / f"surface-{commit}.json"
+    if not target.exists():
+        with tempfile.TemporaryDirectory() as scratch:
+            target.write_text(python(checkout(commit, Path(scratch)), Path(__file__).with_name("surface.py")))
+
+
 def main():
-    archive(f"files-{RELEASE}", RELEASE, write_files)
     for number, commit in FORMATS.items():
         archive(f"format-{number}", commit, partial(write_mesh, number=number))
-    for commit in (FORMATS[5], RELEASE):
+    for commit in OLD_ADOPTIONS:
         archive(f"adopted-{commit}", commit, write_adopted)
-    snapshot = DATA / f"surface-{RELEASE}.json"
-    if not snapshot.exists():
-        with tempfile.TemporaryDirectory() as scratch:
-            snapshot.write_text(python(checkout(RELEASE, Path(scratch)), Path(__file__).with_name("surface.py")))
+    for commit in full_home.COMMITS:
+        archive(f"home-{commit}", commit, full_home.write)
+    for commit in RELEASES:
+        archive(f"files-{commit}", commit, write_files)
+        snapshot_surface(commit)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from meshnode import errors
 from meshnode.cli.main import main
 
 PROTOCOLS = {"__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__next__", "__aiter__", "__anext__"}
+SUBPACKAGES = ("memory", "testing")  # public, in the releases that have them
 
 
 def signature(value):
@@ -44,6 +45,10 @@ def signature(value):
 
 def python_api():
     public = {name: getattr(meshnode, name) for name in meshnode.__all__}
+    for _, package, _ in pkgutil.iter_modules(meshnode.__path__):
+        if package in SUBPACKAGES:
+            module = importlib.import_module(f"meshnode.{package}")
+            public |= {f"{package}.{name}": getattr(module, name) for name in module.__all__}
     for name, value in vars(errors).items():
         if inspect.isclass(value) and value.__module__.startswith("meshnode."):
             public[f"errors.{name}"] = value
@@ -71,7 +76,7 @@ def class_api(name, cls):
 
 
 def commands():
-    """Read commands, subcommands, flags and choices from the manual pages."""
+    """Read commands, subcommands, flags, choices, exit codes and environment variables from the manual pages."""
     with tempfile.TemporaryDirectory() as folder:
         with contextlib.redirect_stdout(io.StringIO()):
             assert main(["help", "--man", folder]) == 0
@@ -82,6 +87,10 @@ def commands():
             terms = " ".join(re.findall(r"(?m)^\.TP\n(.*)", section))
             choices = [choice for group in re.findall(r"[a-z-]+(?:\|[a-z-]+)+", terms) for choice in group.split("|")]
             yield f"command {subcommand[1] if subcommand else command}", re.findall(r"(?<!\S)-[\w-]+", terms) + choices
+            if section.startswith("EXIT STATUS"):
+                yield f"exit codes {command}", terms.split()
+            elif section.startswith("ENVIRONMENT"):
+                yield f"environment {command}", terms.split()
 
 
 def json_types(schema):

@@ -1,4 +1,4 @@
-"""Homes whose store is inside the application's file upgrade without loss, and sync with the release."""
+"""Homes whose store is inside the application's file upgrade without loss, and sync with the oldest release."""
 
 import asyncio
 from contextlib import closing, suppress
@@ -10,8 +10,8 @@ from support.damage import execute, overwrite, pages_of
 from support.nodes import free_port, loopback
 from support.verbs import call, done
 
-from compat.builds import FORMATS, RELEASE, TIMEOUT_S, Device, sql, until
-from compat.generate import APP_ROWS, APP_SCHEMA
+from compat.builds import OLDEST_RELEASE, TIMEOUT_S, Device, sql, until
+from compat.generate import APP_ROWS, APP_SCHEMA, OLD_ADOPTIONS
 from meshnode import BusyError, Node, backup, open_database, restore
 from meshnode.home.directory import Home
 from meshnode.node.read_only import open_read_only
@@ -33,7 +33,7 @@ def content(path):
 
 @pytest.fixture
 def desk(unpack, tmp_path, request):
-    unpack(f"adopted-{getattr(request, 'param', RELEASE)}")
+    unpack(f"adopted-{getattr(request, 'param', OLDEST_RELEASE)}")
     for name in ("desk", "laptop"):  # other tests may be using those ports now
         execute(tmp_path / name / "app.db", "DELETE FROM meshnode_addresses")
     return tmp_path / "desk"
@@ -48,7 +48,7 @@ def assert_upgraded(home, expected=EXPECTED):
     done(home, "check")
 
 
-@pytest.mark.parametrize("desk", [FORMATS[5], RELEASE], indirect=True)
+@pytest.mark.parametrize("desk", OLD_ADOPTIONS, indirect=True)
 def test_unsigned_writes_and_added_tables_survive_the_upgrade(desk):
     assert "not signed yet" in call(desk, "check").out
     assert_upgraded(desk)
@@ -69,7 +69,7 @@ async def test_a_read_during_the_move_of_the_store_is_told_to_try_again(desk):
 @pytest.mark.parametrize("scanning", [False, True])
 def test_an_upgraded_and_a_released_node_sync_both_ways(desk, build_of, scanning):
     laptop, ours, theirs = (
-        Device(desk.with_name("laptop"), build_of(RELEASE)),
+        Device(desk.with_name("laptop"), build_of(OLDEST_RELEASE)),
         desk / "app.db",
         desk / "../laptop/app.db",
     )
@@ -102,7 +102,7 @@ def test_an_upgraded_and_a_released_node_sync_both_ways(desk, build_of, scanning
 
 @runs_the_release
 def test_a_released_peer_holds_the_events_of_a_token_keyed_table(desk, build_of):
-    laptop, bundle = Device(desk.with_name("laptop"), build_of(RELEASE)), desk.with_name("bundle")
+    laptop, bundle = Device(desk.with_name("laptop"), build_of(OLDEST_RELEASE)), desk.with_name("bundle")
     table = "CREATE TABLE tasks (id INTEGER PRIMARY KEY, label TEXT);"
     execute(desk / "app.db", f"{table} INSERT INTO tasks (label) VALUES ('a'), ('b')")
     done(desk, "adopt", str(desk / "app.db"), "--table", "tasks")

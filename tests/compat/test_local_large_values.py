@@ -9,7 +9,7 @@ from support.command import run_code
 from support.damage import execute
 from support.verbs import done
 
-from compat.builds import FORMATS, RELEASE, Device, sql
+from compat.builds import FORMATS, OLDEST_RELEASE, Device, sql
 from compat.test_adopted_homes import KILLED
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("git", "tar")]
@@ -26,7 +26,7 @@ INSERT INTO t VALUES ('recreated', 'new', randomblob(1500000)), ('inserted', 'ne
 @pytest.fixture
 def old(build_of, tmp_path, request):
     """A device of a release that has seen `WRITES`, and signed what it could of them."""
-    old = Device(tmp_path / "old", build_of(getattr(request, "param", RELEASE)))
+    old = Device(tmp_path / "old", build_of(getattr(request, "param", OLDEST_RELEASE)))
     old.run("init", "--name", "old")
     with old.running():
         Device(tmp_path / "peer").run("join", old.json("invite")["invite"], "--yes", "--name", "peer")
@@ -50,7 +50,7 @@ def assert_synced(folder, expected):
     done(folder / "old", "check")
 
 
-@pytest.mark.parametrize("old", [FORMATS[5], RELEASE], indirect=True)
+@pytest.mark.parametrize("old", [FORMATS[5], OLDEST_RELEASE], indirect=True)
 def test_local_values_reach_a_peer(old, tmp_path):
     assert_synced(tmp_path, sql(tmp_path / "old.db", ROWS))
 

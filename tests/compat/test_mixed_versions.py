@@ -1,21 +1,15 @@
-"""The release and the current build work together, whichever takes which role."""
+"""Each release and the current build work together, whichever takes which role."""
 
 import pytest
 from support.command import ended
 from support.forks import fork
 from support.verbs import done
 
-from compat.builds import PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device, python, sql, until
+from compat.builds import OLDEST_RELEASE, PASSPHRASE, RELEASES, TIMEOUT_S, Device, python, sql, until
 from compat.generate import ATTACH, NOTES
 from compat.test_stored_data import READ_ONLY
 
 pytestmark = pytest.mark.needs("git", "tar")
-
-
-@pytest.fixture(params=["release-first", "current-first"])
-def builds(request, build_of):
-    release = build_of(RELEASE)
-    return (release, ROOT) if request.param == "release-first" else (ROOT, release)
 
 
 def titles(device):
@@ -51,8 +45,8 @@ def test_pairing_sync_and_bundles(builds, tmp_path):
     guest.run("check")
 
 
-def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(builds, unpack, tmp_path):
-    unpack("format-6")
+def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(builds, release, unpack, tmp_path):
+    unpack(f"format-{RELEASES[release]}")
     node, client = (Device(tmp_path / "laptop", build) for build in builds)
     with node.running():
         client.run("put", "notes", "id=new", "title=Milk")
@@ -64,8 +58,8 @@ def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(buil
     node.run("check")
 
 
-def test_the_release_opens_keys_that_the_current_build_protected(build_of, tmp_path):
-    old, new = Device(tmp_path / "home", build_of(RELEASE)), Device(tmp_path / "home")
+def test_the_release_opens_keys_that_the_current_build_protected(release, build_of, tmp_path):
+    old, new = Device(tmp_path / "home", build_of(release)), Device(tmp_path / "home")
     old.run("init")
     plain = (old.home / "site.key").read_bytes()
     new.run("identity", "protect", "--new-passphrase-fd", "0", stdin=PASSPHRASE)
@@ -73,8 +67,8 @@ def test_the_release_opens_keys_that_the_current_build_protected(build_of, tmp_p
     assert (old.home / "site.key").read_bytes() == plain
 
 
-def test_the_release_meets_no_table_definition_and_gets_them_after_an_upgrade(build_of, tmp_path):
-    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE))
+def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upgrade(build_of, tmp_path):
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(OLDEST_RELEASE))
     host.run("init", "--name", "host")
     host.run(*NOTES)
     host.run("put", "notes", "id=n1", "title=Milk")

@@ -1,17 +1,27 @@
-"""Everything that a program could use in the release is still there. Additions need no change to the snapshot."""
+"""Everything that a program could use in a release is still there. Additions need no change to the snapshots."""
 
 import importlib
 import json
-from operator import attrgetter
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 
-import meshnode
-from compat.builds import DATA, RELEASE, ROOT, python
+from compat.builds import DATA, ROOT, python
 
-RELEASED = json.loads((DATA / f"surface-{RELEASE}.json").read_text())
-IMPORTS = {item: facts for item, facts in RELEASED.items() if item.startswith("import ")}
+
+@pytest.fixture
+def released(release):
+    return json.loads((DATA / f"surface-{release}.json").read_text())
+
+
+@pytest.fixture(scope="module")
+def current():
+    return json.loads(python(ROOT, Path(__file__).with_name("surface.py")))
+
+
+def imports(surface):
+    return {item: facts for item, facts in surface.items() if item.startswith("import ")}
 
 
 def breaks(old, new):
@@ -29,15 +39,15 @@ def is_requirement(fact):
 
 
 @pytest.mark.slow
-def test_the_released_surface_is_kept():
-    current = json.loads(python(ROOT, Path(__file__).with_name("surface.py")))
-    assert list(breaks({item: facts for item, facts in RELEASED.items() if item not in IMPORTS}, current)) == []
+def test_the_released_surface_is_kept(released, current):
+    movable = imports(released)
+    assert list(breaks({item: facts for item, facts in released.items() if item not in movable}, current)) == []
 
 
-def test_names_can_be_imported_from_the_modules_that_defined_them():
-    for item, (module,) in IMPORTS.items():
+def test_names_can_be_imported_from_the_modules_that_defined_them(released):
+    for item, (module,) in imports(released).items():
         name = item.removeprefix("import ")
-        assert getattr(importlib.import_module(module), name.rpartition(".")[2]) is attrgetter(name)(meshnode)
+        assert getattr(importlib.import_module(module), name.rpartition(".")[2]) is resolve_name(f"meshnode.{name}")
 
 
 def test_removals_and_new_requirements_count_as_breaks():

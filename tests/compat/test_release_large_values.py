@@ -1,8 +1,8 @@
-"""The release never shows a reference, relays it, and gets the value once it is upgraded."""
+"""The oldest release never shows a reference, relays it, and gets the value once it is upgraded."""
 
 import pytest
 
-from compat.builds import RELEASE, Device, sql, until
+from compat.builds import OLDEST_RELEASE, Device, sql, until
 
 pytestmark = pytest.mark.needs("git", "tar")
 
@@ -11,7 +11,11 @@ ROWS = "SELECT id, name, data FROM t ORDER BY id"
 
 
 def test_the_release_as_receiver_relay_and_after_its_upgrade(build_of, tmp_path):
-    author, old, third = Device(tmp_path / "a"), Device(tmp_path / "old", build_of(RELEASE)), Device(tmp_path / "c")
+    author, old, third = (
+        Device(tmp_path / "a"),
+        Device(tmp_path / "old", build_of(OLDEST_RELEASE)),
+        Device(tmp_path / "c"),
+    )
     files = [tmp_path / f"{name}.db" for name in ("a", "old", "c")]
     author.run("init", "--name", "author")
     with author.running():

@@ -1,14 +1,14 @@
-"""The release publishes no definitions, so its differences are inferred from its events."""
+"""The oldest release publishes no definitions, so its differences are inferred from its events."""
 
 import pytest
 
-from compat.builds import RELEASE, TIMEOUT_S, Device
+from compat.builds import OLDEST_RELEASE, TIMEOUT_S, Device
 
 pytestmark = pytest.mark.needs("git", "tar")
 
 
 def test_ignored_columns_and_held_events_name_the_released_device(build_of, tmp_path):
-    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE))
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(OLDEST_RELEASE))
     host.run("init", "--name", "host")
     host.run("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEXT")
     with host.running() as address:

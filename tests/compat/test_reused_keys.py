@@ -1,4 +1,4 @@
-"""Typed tables tell an insert by the release from its offline edit, although it marks neither."""
+"""Typed tables tell an insert by the oldest release from its offline edit, although it marks neither."""
 
 import asyncio
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ import pytest
 from support.nodes import loopback
 from support.ports import free_port
 
-from compat.builds import RELEASE, TIMEOUT_S, start
+from compat.builds import OLDEST_RELEASE, TIMEOUT_S, start
 from meshnode import Node
 
 pytestmark = pytest.mark.needs("git", "tar")
@@ -45,7 +45,7 @@ class Note:
 
 
 async def test_an_older_app_on_the_release_reuses_one_key_and_edits_another(build_of, tmp_path):
-    release, port = build_of(RELEASE), free_port()
+    release, port = build_of(OLDEST_RELEASE), free_port()
     async with Node(tmp_path / "new", config=loopback(port=port, name="new")) as node:
         notes = await node.table("notes", Note).create(key="id")
         await notes.upsert(Note("edited", "old", "text", True), Note("reused", "old", "old", True))

@@ -9,7 +9,7 @@ from support.command import start
 from support.ports import free_port
 from support.verbs import call, done
 
-from compat.builds import FORMATS, PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device, python, sql
+from compat.builds import FORMATS, PASSPHRASE, ROOT, TIMEOUT_S, WORKING_COPY_FORMAT, Device, python, sql
 from compat.generate import ATTACH, ENCRYPTED_FORMATS, LATER
 from meshnode import Config, Node
 
@@ -61,12 +61,14 @@ def assert_reports(home, expected):
 @every_format
 def test_read_only_commands_work_and_leave_the_database_unchanged(number, unpack, tmp_path):
     expected, home = unpack(f"format-{number}"), tmp_path / "desk"
-    database = home / ("app.db" if number >= 5 else "meshnode.db")
+    is_in_app_file = 5 <= number < WORKING_COPY_FORMAT
+    database = home / ("app.db" if is_in_app_file else "meshnode.db")
     before = database.read_bytes()
     for command in READ_ONLY:
         done(home, *command.split())
     differences = call(home, "check", "--output", "json").json["differences"]
-    assert [each["table"] for each in differences] == (["items"] if number >= 5 else [])  # the unsigned SQL write
+    unsigned = [] if number < 5 else ["items"] if is_in_app_file else [""]  # a working copy is reported as a whole
+    assert [each["table"] for each in differences] == unsigned
     assert call(home, "doctor", "database").code in (0, 3)  # it warns that a migration is pending
     assert_reports(home, expected)
     assert sql(database, "SELECT value FROM meshnode_meta WHERE name = 'format'") == [(number,)]
@@ -79,6 +81,8 @@ def test_migration_keeps_everything_and_unsent_writes_arrive(number, unpack, tmp
     done(desk, "table", "class", "notes", "shared")  # a write that changes no row
     if number >= 5:  # that write also signed the pending SQL write to `items`, whose rows are compared below
         expected["status"]["events"] += 1
+        if number >= WORKING_COPY_FORMAT:  # until then the row was only in the working copy
+            expected["status"]["rows"] += 1
         for everything, notes in (("digest", "digest notes"), ("events", "events --table notes")):
             expected[notes] = [each for each in expected.pop(everything) if each["table"] == "notes"]
     assert_reports(desk, expected)
@@ -147,8 +151,8 @@ async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, buil
 
 
 @pytest.fixture
-def files(unpack):
-    return unpack(f"files-{RELEASE}")
+def files(release, unpack):
+    return unpack(f"files-{release}")
 
 
 def test_protected_keys_are_needed_only_for_writing(files, tmp_path):
