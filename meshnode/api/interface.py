@@ -503,14 +503,16 @@ class Operations:
         """Back up an application's SQLite file, and sync it from now on. `adopted_files` shows the progress.
 
         `tables` selects tables and `local` leaves some out; those that cannot sync stay local. `schema` keeps the table
-        names of two files apart. `existing` is "copy" or "merge", and says what the file's rows are if their ids
-        overlap with the mesh's. `references` maps `table.column` to its parent table where the schema does not.
-        `id_block` is the number of ids that a device takes at a time. `own_numbers` and `table_class` are as for
-        `add_table`. `missing` is "delete" or "restore", and says what becomes of rows that a table rebuild left out.
-        With `check_versions=False`, changes do not wait for migrations. Call it again to add tables or change these
-        answers.
+        names of two files apart. `existing` says what the file's rows are: "replace" for a new file, which gets the
+        mesh's rows instead; "copy" for an older copy; "merge" for a database that was used separately; "edited" for a
+        copy with later changes. `references` maps `table.column` to its parent table where the schema does not, or to
+        "" if it has none. `id_block` is the number of ids that a device takes at a time. `own_numbers` and
+        `table_class` are as for `add_table`. `missing` is "delete" or "restore", and says what becomes of rows that a
+        table rebuild left out. With `check_versions=False`, changes do not wait for migrations. Call it again to add
+        tables or change these answers.
 
-        Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync or a name is taken.
+        Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync, a table refers to one that
+        cannot, or a name is taken.
         """
 
     @operation("adoption", raises=(NotFoundError, BusyError), waits=True)

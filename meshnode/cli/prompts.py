@@ -1,4 +1,4 @@
-"""Yes-or-no prompts.
+"""Prompts at a terminal.
 
 An asynchronous prompt reads the raw descriptor on a daemon thread. If the question becomes irrelevant, the program can
 exit without waiting for Enter.
@@ -11,6 +11,7 @@ import asyncio
 import os
 import sys
 import threading
+from collections.abc import Mapping
 
 from meshnode.errors import UsageError
 
@@ -34,6 +35,22 @@ def ask(question: str) -> bool | None:
     """Return whether the user answers yes, or None at end of input."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return _answer(_read_line())
+
+
+def choose(question: str, choices: Mapping[str, str]) -> str:
+    """Return the choice that the user gives by number, name or initial. Raises UsageError at end of input."""
+    print(question, file=sys.stderr)
+    answers = {}
+    for number, (name, meaning) in enumerate(choices.items(), 1):
+        print(f"  {number}. {name}: {meaning}", file=sys.stderr)
+        answers.update(dict.fromkeys((str(number), name, name[0]), name))
+    while True:
+        print(f"Choose 1 to {len(choices)}: ", end="", file=sys.stderr, flush=True)
+        if not (line := _read_line()):
+            print(file=sys.stderr)
+            raise UsageError("the question was not answered")
+        if (answer := line.decode(errors="replace").strip().lower()) in answers:
+            return answers[answer]
 
 
 async def ask_async(question: str) -> bool | None:

@@ -151,7 +151,7 @@ def _check_column(column: ColumnDefinition) -> None:
 
 def _check_file(file: FileTable) -> None:
     _require(file.file in _INT64, "a file number must fit in 64 bits")
-    _check_names((file.name,))
+    _check_names((file.name, *(name for answer in file.answers for name in answer if name)))
     for unique in file.uniques:
         _require(0 < len(unique) <= limits.PAYLOAD_COLUMNS, "a unique constraint has too few or too many columns")
         _check_names(unique)
@@ -177,6 +177,7 @@ def _check_version(change: VersionChange) -> None:
     _require(change.file in _INT64, "a file number must fit in 64 bits")
     _check_hlc(change.after)
     _require(0 <= change.until_ms <= U64_MAX, "a time must not be negative")
+    _check_names((*change.created, *change.dropped))
     version = change.version
     if version is None:
         return

@@ -45,6 +45,8 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     rowid_key: bool = False
     uniques: tuple[tuple[str, ...], ...] = ()
     references: tuple[ForeignKey, ...] = ()
+    answers: tuple[tuple[str, str], ...] = ()  # a column without a foreign key, and the table that a user named or ""
+    marks_key_changes: bool = False  # a delete without the mark of profile §4.7 is not a key change
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -72,7 +74,7 @@ class FileVersion(msgspec.Struct, frozen=True):
     label: str = ""  # for people; it plays no part in comparisons
 
 
-class VersionChange(msgspec.Struct, frozen=True):
+class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     """Says that the events which a file's tables get from now on are written at this version."""
 
     file: int
@@ -82,6 +84,8 @@ class VersionChange(msgspec.Struct, frozen=True):
     until_ms: int = 0  # the events up to this time were captured together with the migration
     exact: bool = False  # those events have only the migration's writes, and nothing that a user typed
     issued: Hlc = ZERO
+    created: tuple[str, ...] = ()  # the tables that the file got together with the events up to `until_ms`
+    dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has
 
 
 class AuthorSum(msgspec.Struct, frozen=True, array_like=True):

@@ -33,7 +33,7 @@ class Device:
     def __init__(self, folder, number, time):
         self.number, self.time = number, time
         self.bench = Bench(folder, own=number, time=time, name=f"store-{number}.db")
-        self.path = folder / f"app-{number}.db"
+        self.path, self.home = folder / f"app-{number}.db", folder
         self.functions = {}  # the application's own SQL functions
         self.is_caught_up = True
         self.fuse = None  # moments before and after the store's commits until the node dies

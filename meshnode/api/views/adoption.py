@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from meshnode.api.views.common import SuspectView
+
 
 class AdoptedView(Struct, frozen=True, kw_only=True):
     """The database and tables that were adopted, or that a dry run would adopt."""
@@ -18,6 +20,8 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     waiting: str = ""  # why the file does not sync yet
     warnings: list[str] = []
     dry_run: bool = False
+    question: str = ""  # as in `AdoptedFileView`; a dry run gives "existing" if that is worth answering in advance
+    suspects: list[SuspectView] = []
 
 
 class ReleasedView(Struct, frozen=True, kw_only=True):

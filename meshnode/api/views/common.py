@@ -122,6 +122,14 @@ class PeerView(View, frozen=True, kw_only=True):
     blobs_behind: int = 0  # large values and attachments whose content the peer has not confirmed
 
 
+class SuspectView(View, frozen=True, kw_only=True):
+    """A column that may refer to another table, although no foreign key says so."""
+
+    column: str  # as `table.column`
+    likely: str  # the table that it most likely refers to, or empty if it is more likely no reference
+    evidence: str
+
+
 class AdoptedFileView(View, frozen=True, kw_only=True):
     """An adopted database file. The counts stop at 10,000."""
 
@@ -136,6 +144,8 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     done: int = 0
     total: int = 0
     versions: list[str] = []  # changes that wait because devices run different versions of the application
+    question: str = ""  # what `problem` asks, if anything: "existing", "root", "references" or "missing"
+    suspects: list[SuspectView] = []  # the columns that "references" is about
 
 
 class BlobsView(View, frozen=True, kw_only=True):

@@ -36,6 +36,7 @@ class LoopHost:
     """Lets the thread of an adopted file call a node that runs on an event loop."""
 
     def __init__(self, runtime: Runtime, caught_up: Callable[[], Awaitable[bool]]) -> None:
+        self.home = runtime.home.path
         self.phase, self.done, self.total = "", 0, 0
         self._runtime = runtime
         self._caught_up = caught_up

@@ -6,7 +6,6 @@ import os
 import sqlite3
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -14,22 +13,24 @@ from msgspec.structs import replace
 from meshnode.api.views.common import parse_table
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption.file import app_file, ledgers, schema, setup
+from meshnode.features.adoption import table_choice
+from meshnode.features.adoption.file import app_file, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.session import Host
 from meshnode.features.adoption.sync import bindings
+from meshnode.features.adoption.sync.bindings import Scan
 from meshnode.features.adoption.sync.workspace import mesh_schema
+from meshnode.features.adoption.table_choice import Choice
 from meshnode.home.config import Config
-from meshnode.home.database_file import create_private, is_encrypted
+from meshnode.home.database_file import is_encrypted
 from meshnode.home.directory import Home
 from meshnode.limits import ID_BLOCK
 from meshnode.model.formatting import pluralize
 from meshnode.model.policy import TableClass
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
-from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files
@@ -65,6 +66,22 @@ class Proposal:
     destinations: list[tuple[str, str]]  # the schema and replicated name of each table that was asked for
     changes: list[str]
     is_new: bool
+    warnings: list[str]
+    is_undecided: bool  # the file has rows that the mesh may have too, and the user has not said what they are
+
+
+@dataclass(frozen=True, slots=True)
+class _FileFacts:
+    """What one snapshot of a file says about adopting it."""
+
+    catalog: Catalog
+    journal: str
+    choice: Choice
+    with_rows: set[str]  # the chosen tables that are not empty
+    store_mesh: bytes | None  # see `_old_store_mesh`
+    stamp_mesh: bytes | None  # the mesh in which it was adopted
+    has_mark: bool  # it is the file that was released at this path
+    replace_warnings: list[str]
 
 
 def check_adoptable(path: Path) -> None:
@@ -96,61 +113,69 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     """
     active = known if known is not None and not known.state.released else None
     before = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
-    with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
-        catalog, stamp, journal = app_file.read_catalog(db), app_file.read_stamp(db), setup.journal_mode(db)
-        setup.check_names_free(catalog)
-        store_mesh = None if is_store else _old_store_mesh(db, path)
-        tables, local = _select(db, before, request)
-        _check_references(tables, request.references or {})
+    file = _read_file(path, before, request, known, is_store=is_store)
+    tables, local, warnings = file.choice
     names = [table.name for table in tables]
     added = [name for name in names if name not in before.tables]
 
     def job(context: Context, tx: Tx) -> Proposal:
-        options = replace(
-            _with_tables(before, request, names, local), journal_mode=before.journal_mode if active else journal
-        )
+        matched = _matched_tables(tx, active)
+        _check_local(request.local, matched, known={*names, *local, *mesh_schema(context, tx).table_names()})
+        journal = before.journal_mode if active else file.journal
+        options = replace(_with_tables(before, request, names, local), journal_mode=journal)
         renamed = mesh_schema(context, tx).renamed(options.schema)
         for name in added:
             options = bindings.with_new_table(options, name, renamed, own_numbers=request.own_numbers)
-        is_foreign = store_mesh != context.mesh_id or Home(path.parent, Config()).founded
-        if store_mesh is not None and is_foreign and known is None:
+        is_foreign = file.store_mesh != context.mesh_id or Home(path.parent, Config()).founded
+        if file.store_mesh is not None and is_foreign and known is None:
             raise StoreError(f"the database {path} belongs to another node: release it there first")
         primary = options.primary or (options.schema == "main" and adopted_files.primary(tx) is None)
         if not is_store:
             _check_clashes(context, tx, active and active.no, options, tables, local if primary and not active else {})
         entries = {table.name: bindings.choose_entry(context, tx, options, table) for table in tables}
-        state = active.state if active else FileState(pristine=not setup.has_traces(catalog))
+        state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
         if added or not tables:
             state.existing, state.modified_ms = Existing.ASK, app_file.modified_ms(path)
             state.awaits_peer |= _may_be_behind(context, tx, [entries[name] for name in added])
         if active is None:
-            _note_origin(state, known, was_adopted=context.mesh_id in (store_mesh, stamp and stamp.mesh_id))
-        state.existing, state.local = request.existing or state.existing, local
-        state.missing = request.missing or state.missing
+            _note_origin(state, known, file, context.mesh_id)
+        _answer(state, request, has_unmatched=not tables or not matched.issuperset(names))
+        state.local = local
         numbered = [table for table in tables if entries[table.name].name != plain_name(entries[table.name].name)]
-        texts = sorted(entry.text for entry in entries.values())
-        asked = [(entries[name].schema, entries[name].name) for name in request.tables or names]
-        changes = _changes(catalog, journal, tables, numbered)
-        return Proposal(replace(options, primary=primary), state, texts, asked, changes, is_new=active is None)
+        return Proposal(
+            options=replace(options, primary=primary),
+            state=state,
+            tables=sorted(entry.text for entry in entries.values()),
+            destinations=[(entries[name].schema, entries[name].name) for name in request.tables or names],
+            changes=_changes(file.catalog, file.journal, tables, numbered),
+            is_new=active is None,
+            warnings=[*warnings, *(file.replace_warnings if state.existing is Existing.NEW else ())],
+            is_undecided=state.existing is Existing.ASK and state.awaits_peer and not matched >= file.with_rows,
+        )
 
     return host.transact(job)
 
 
-def back_up(host: Host, path: Path, folder: Path, now_ms: int) -> Path:
-    """Copy the file into a folder that only this user can read, and return the copy's path."""
-    stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
-    copy = folder / f"{path.stem}-{stamp}{path.suffix}"
-    try:
-        folder.mkdir(mode=0o700, exist_ok=True)
-        create_private(copy)
-        with app_file.open_file(path, _BUSY_S) as db:
-            copy_pages(sqlite3, db, copy, None, lambda done, total: host.progress("copying", done, total))
-    except BaseException as error:
-        copy.unlink(missing_ok=True)
-        if isinstance(error, OSError):
-            raise StoreError(f"cannot back up {path} in {folder}: {error.strerror}") from error
-        raise
-    return copy
+def _read_file(
+    path: Path, options: FileOptions, request: Request, known: AdoptedFile | None, *, is_store: bool
+) -> _FileFacts:
+    with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
+        catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
+        setup.check_names_free(catalog)
+        store_mesh = None if is_store else _old_store_mesh(db, path)
+        choice = table_choice.choose(db, path, options, request.tables, request.local)
+        table_choice.check_references(db, choice, request.references or {})
+        is_replaced = request.existing == Existing.NEW
+        return _FileFacts(
+            catalog=catalog,
+            journal=setup.journal_mode(db),
+            choice=choice,
+            with_rows={table.name for table in choice.tables if app_file.has_rows(db, table)},
+            store_mesh=store_mesh,
+            stamp_mesh=stamp.mesh_id if stamp else None,
+            has_mark=known is not None and setup.has_mark(db, known.state.released_mark),
+            replace_warnings=table_choice.local_children_warnings(db, choice, options) if is_replaced else [],
+        )
 
 
 def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
@@ -159,28 +184,35 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
     The store lets go first. If the file is then left as it is, releasing it again finishes the job.
     """
 
-    def job(context: Context, tx: Tx) -> list[str]:
+    def job(context: Context, tx: Tx) -> tuple[list[str], int]:
         assert file is not None
-        names = []
+        if file.state.released:
+            return [], file.state.released_mark
+        names, state = [], FileState(released=True, released_ms=context.env.wall_ms())
+        if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
+            state.released_mark = setup.new_mark(context.env.random_bytes(4))  # a paused file is no copy of the mesh's
         for no, binding in bindings.read_bindings(tx, file.no).items():
             if binding.name not in file.options.created:
                 names.append(context.tables.numbered(tx, no).text)
                 announce.announce_removal(context, tx, no)
             bindings.unbind(context, tx, no, unregister=binding.name not in file.options.created)
-        adopted_files.save(tx, file.path, file.options, FileState(released=True, released_ms=context.env.wall_ms()))
-        return sorted(names)
+        adopted_files.save(tx, file.path, file.options, state)
+        return sorted(names), state.released_mark
 
     options = FileOptions() if file is None else file.options
     if file is not None and not path.exists():
-        return host.transact(job)
+        return host.transact(job)[0]
     with app_file.open_file(path, _BUSY_S) as db:
         with app_file.transaction(db, write=True):
             if _old_store_mesh(db, path) and file is None:
                 raise StoreError(f"the database {path} belongs to another node: release it there")
-            tables = [] if file is None else host.transact(job)
-            for name in options.created if app_file.read_stamp(db) else ():
+            tables, mark = ([], 0) if file is None else host.transact(job)
+            was_adopted = app_file.read_stamp(db) is not None
+            for name in options.created if was_adopted else ():
                 db.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
             setup.uninstall(db)
+            if mark and was_adopted:
+                setup.set_mark(db, mark)
         setup.restore_journal_mode(db, options.journal_mode)
     return tables
 
@@ -192,11 +224,10 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
             raise UsageError(f"the file is adopted under the schema {before.schema!r}: release it to change that")
     if request.id_block is not None and not 16 <= request.id_block <= ID_BLOCK:
         raise UsageError(f"the id block must be between 16 and {ID_BLOCK}, got {request.id_block}")
-    if synced := set(request.local).intersection(before.tables):
-        raise UsageError(f"table {min(synced)!r} already syncs: release the file to make it local")
     return replace(
         before,
         schema=request.schema or before.schema,
+        tables=[name for name in before.tables if name not in request.local],
         references={**before.references, **(request.references or {})},
         id_block=request.id_block or before.id_block,
         check_versions=before.check_versions if request.check_versions is None else request.check_versions,
@@ -206,45 +237,33 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
 def _with_tables(options: FileOptions, request: Request, names: Sequence[str], local: Mapping[str, str]) -> FileOptions:
     """Add the chosen tables. If none was named, the choices also hold for the tables that the application adds."""
     excluded = {*options.excluded, *(name for name, reason in local.items() if reason == schema.NOT_CHOSEN)}
+    excluded.update(name for name in request.local if name not in local)  # another device's file has it
     options = replace(options, tables=sorted({*options.tables, *names}), excluded=sorted(excluded - set(names)))
     if request.tables:
         return options
     return replace(
         options,
         whole=True,
+        nullable_keys=True,
         was_empty=options.was_empty or not (names or local),
         own_numbers_in_all=options.own_numbers_in_all or request.own_numbers,
         table_class=request.table_class or options.table_class,
     )
 
 
-def _select(db: sqlite3.Connection, options: FileOptions, request: Request) -> tuple[list[AppTable], dict[str, str]]:
-    """Return the tables to sync, and why each of the others stays local."""
-    found = schema.application_tables(db)
-    names = {name for name in found if isinstance(name, str)}
-    local = {repr(bytes(name)): schema.BAD_NAME for name in found if not isinstance(name, str)}
-    if unknown := set(request.local) - names:
+def _matched_tables(tx: Tx, file: AdoptedFile | None) -> set[str]:
+    """Return the tables of a file whose existing rows have been matched with the store's."""
+    if file is None:
+        return set()
+    found = bindings.read_bindings(tx, file.no).values()
+    return {each.name for each in found if each.scan is not Scan.MATCH}.intersection(file.options.tables)
+
+
+def _check_local(left_out: Sequence[str], matched: set[str], known: set[str]) -> None:
+    if synced := matched.intersection(left_out):
+        raise UsageError(f"table {min(synced)!r} already syncs: release the file to make it local")
+    if unknown := set(left_out) - known:
         raise NotFoundError(f"the file has no table {min(unknown)!r}")
-    for name in names - {*request.tables, *options.tables}:
-        if ledgers.is_tool_table(name):
-            local[name] = schema.LEDGER
-        elif (request.tables and not options.whole) or name in request.local or name in options.excluded:
-            local[name] = schema.NOT_CHOSEN
-    tables, reasons = schema.describe(db, {*names, *request.tables} - local.keys(), options.references)
-    local.update(reasons)
-    if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in request.tables or not tables]:
-        raise RegistrationError("nothing was adopted; " + "; ".join(refused))
-    return tables, dict(sorted(local.items()))
-
-
-def _check_references(tables: Sequence[AppTable], references: Mapping[str, str]) -> None:
-    columns = {f"{table.name}.{name}" for table in tables for name in table.names}
-    parents = {table.name for table in tables if len(table.key) == 1}
-    for column, parent in references.items():
-        if column not in columns or (parent and parent not in parents):
-            raise UsageError(
-                f"invalid reference {column}={parent}: both tables must sync, and the parent needs a one-column key"
-            )
 
 
 def _check_clashes(
@@ -288,12 +307,22 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
     return is_shared or any(member.site != context.site for member in members[:1])
 
 
-def _note_origin(state: FileState, released: AdoptedFile | None, *, was_adopted: bool) -> None:
-    """A file that has been in this mesh before is a copy of its data, so the user need not be asked."""
-    if was_adopted:
+def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFacts, mesh_id: bytes) -> None:
+    """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
+    if mesh_id in (file.store_mesh, file.stamp_mesh):
         state.existing, state.awaits_peer = Existing.COPY, True
+    elif released is not None and file.has_mark:
+        state.existing, state.released_ms = Existing.EDITED, released.state.released_ms
     elif released is not None:
-        state.existing, state.released_ms = Existing.RELEASED, released.state.released_ms
+        state.existing = Existing.UNIDENTIFIED
+
+
+def _answer(state: FileState, request: Request, *, has_unmatched: bool) -> None:
+    """Record the user's answers. One about existing rows must not linger until the application adds a table."""
+    state.missing = request.missing or state.missing
+    if request.existing is not None and has_unmatched:
+        state.existing = request.existing
+        state.pristine &= request.existing != Existing.EDITED  # it may have rows from after the first adoption
 
 
 def _changes(catalog: Catalog, journal: str, tables: Sequence[AppTable], numbered: Sequence[AppTable]) -> list[str]:

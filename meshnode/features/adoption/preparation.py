@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from meshnode.codec import cbor
 from meshnode.engine.schema import schema_changes
-from meshnode.features.adoption import store_move
+from meshnode.features.adoption import store_move, undeclared_references
 from meshnode.features.adoption.file import app_file, id_blocks, ledgers, schema, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Values
-from meshnode.features.adoption.migrations import empty_file, table_set
+from meshnode.features.adoption.migrations import announce, empty_file, table_set
 from meshnode.features.adoption.session import FileChangedError, Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
@@ -30,6 +30,7 @@ from meshnode.store.tables.pending_rows import RowId
 
 AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
 AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
+AWAITS_TABLES: Final = "its rows are not replaced until another device has adopted a database with these tables"
 AWAITS_CONTENT: Final = "its rows are not signed until the large values of the mesh's matching rows have arrived"
 
 
@@ -57,7 +58,7 @@ class Preparation:
         with app_file.transaction(db):
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
-            present = {fold(name) for _, name in catalog if isinstance(name, str)}
+            session.present = present = {fold(name) for _, name in catalog if isinstance(name, str)}
             missing = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
             if session.state.planned is not None:
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
@@ -85,7 +86,7 @@ class Preparation:
                 self._bind([table for table in tables if table.name in matched], [], local)
             if not session.is_matching:
                 sign_captured()  # from the file that was here before
-            session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp))
+            session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp, tables))
         unwatched = [table.name for table in tables if expected and not setup.is_watched(catalog, table)]
         self._bind(tables, unwatched, local)
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
@@ -105,6 +106,8 @@ class Preparation:
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
         if tables and session.state.awaits_peer and not session.host.caught_up():
             return AWAITS_PEER
+        if tables and session.state.existing is Existing.NEW and not session.run(_has_mesh_tables):
+            return AWAITS_TABLES
         waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
         if waiting:
             return AWAITS_CONTENT
@@ -172,7 +175,7 @@ class Preparation:
     def _missing_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
         """Return the definitions of the tables that the file should show and lacks."""
         tx, file = workspace.tx, self._session.read_file(workspace.tx)
-        options, copies = file.options, []
+        options, copies = undeclared_references.with_answers_of_members(workspace, file.options), []
         if options.primary:
             options = table_set.include_added_tables(workspace, options, present)
         if options.was_empty:
@@ -186,22 +189,27 @@ class Preparation:
         lacking = (name for name in options.created if fold(name) not in present)
         return [*copies, *(found for name in lacking for (found,) in tx.execute(sql, (name,)))]
 
-    def _start_over(self, workspace: Workspace, state: FileState, catalog: Catalog, stamp: Stamp | None) -> None:
+    def _start_over(
+        self, workspace: Workspace, state: FileState, catalog: Catalog, stamp: Stamp | None, tables: list[AppTable]
+    ) -> None:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
         session, known = self._session, state.position
         matching = any(
             each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
         )
-        if known.file_id and not matching:
+        if known.file_id and (not matching or state.existing is Existing.UNIDENTIFIED):
             state.pristine = not setup.has_traces(catalog)
-            state.existing = Existing.REPLACED if state.pristine else Existing.COPY
+            # Only triggers that have always been there prove that every write since the copy was made has a note.
+            is_watched = not state.pristine and all(setup.is_watched(catalog, table) for table in tables)
+            is_of_mesh = stamp is None or stamp.mesh_id == session.mesh_id
+            state.existing = Existing.COPY if is_watched and is_of_mesh else Existing.UNIDENTIFIED
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
             state.modified_ms = state.released_ms = 0
-            state.note_before_match = state.note
+            state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
         state.position, state.note = session.next_position(workspace, known), None
-        state.version = None  # another version now is not the result of a migration
+        state.version = state.table_names = None  # a difference now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
         self._in_file.clear()
 
@@ -219,6 +227,10 @@ class Preparation:
                         table=name,
                     )
             state.local = local
+            for no, binding in bindings.read_bindings(workspace.tx, session.file_no).items():
+                if binding.name in session.options.excluded:  # the user has left it out in answer to a question
+                    announce.announce_removal(workspace.context, workspace.tx, no)
+                    bindings.unbind(workspace.context, workspace.tx, no, unregister=True)
             return bindings.bind(workspace.context, workspace.tx, session.read_file(workspace.tx), tables, unwatched)
 
         session.tables = session.update(job)
@@ -251,6 +263,13 @@ class Preparation:
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
         ]
+
+
+def _has_mesh_tables(workspace: Workspace) -> bool:
+    """Return whether any of the file's tables has rows in the mesh, or is in another member's file."""
+    tables = workspace.tables.values()
+    sites = {site for each in tables for site, _, _ in workspace.mesh.table(each.schema, each.name).in_files()}
+    return bool(sites - {workspace.context.site}) or any(bindings.has_events(workspace.tx, each.no) for each in tables)
 
 
 def _supply_content(row: Values, workspace: Workspace) -> None:

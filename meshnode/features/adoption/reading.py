@@ -8,16 +8,21 @@ from functools import partial
 from itertools import count, islice
 from typing import Any, Final
 
-from meshnode.features.adoption.file import app_file, id_blocks
+from meshnode.features.adoption import backups, questions
+from meshnode.features.adoption.file import app_file, id_blocks, key_notes
 from meshnode.features.adoption.file.app_file import FileRow
+from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.migrations.seeds import Seeds
+from meshnode.features.adoption.root_rows import RootRows
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.sync import base_rows, bindings, key_changes
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capture import Capture, VersionChanged
-from meshnode.features.adoption.sync.matching import Matcher, QuestionError
+from meshnode.features.adoption.sync.matching import Matcher
+from meshnode.features.adoption.sync.replacing import REPLACED, Replacer
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.undeclared_references import check_references
 from meshnode.limits import MIB
 from meshnode.store.tables import row_states
 from meshnode.store.tables.adopted_files import Existing, FileState, Missing
@@ -35,6 +40,7 @@ class FileReader:
         self._session = session
         self._db = db
         self._migrated: VersionChanged | None = None
+        self._suspects = Suspects(db, session.options.references)
 
     def capture(self) -> bool:
         """Capture the noted rows and run the scheduled scans. Return whether there were any. Raises QuestionError."""
@@ -72,16 +78,25 @@ class FileReader:
     def _read_tables(self, scans: Mapping[int, Scan]) -> list[int]:
         """Capture every table, and return those whose rows must be counted later."""
         session, db = self._session, self._db
-        if matched := [no for no, scan in scans.items() if scan is Scan.MATCH]:
+        matched = {table.no: table for table in session.tables if scans.get(table.no) is Scan.MATCH}
+        roots = RootRows(session, db, self._suspects).check(matched.values())
+        if session.state.existing is Existing.NEW and any(app_file.has_rows(db, each.app) for each in matched.values()):
+            self._back_up()
+        if matched:
             session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched, keep_queue=True))
         after, recount = (session.state.note or (0,))[0], []
         noted = app_file.noted_tables(db, after)
         for table in session.tables:
+            if table.no in matched and session.state.existing is Existing.NEW:
+                self._read_with(Replacer(table), app_file.all_rows(db, table.app))
+                continue
             if table.no in matched:
-                self._match(table)
+                self._match(table, roots.get(table.no))
                 continue
             if table.app.number in noted:
                 self._compare(table, app_file.noted_rows(db, table.app, after))
+                if changes := key_notes.key_changes(db, table.app, after):
+                    session.run(partial(key_changes.record, table=table, changes=changes))
             if table.no in scans:
                 self._compare(table, app_file.all_rows(db, table.app))
                 if scans[table.no] is Scan.REBUILT and session.state.missing is not Missing.RESTORE:
@@ -104,11 +119,7 @@ class FileReader:
                     missing += len(page) - sum(not state.exists for state, _ in states.values())
                 shown = session.run(lambda workspace: base_rows.count_shown(workspace.tx, table.no))  # noqa: B023
                 if missing > max(UNCONFIRMED_DELETES, shown // 2):
-                    raise QuestionError(
-                        f"table {table.app.name!r} was rebuilt without {missing} of its {shown} rows: run `meshnode "
-                        "adopt` again with `--missing delete` to delete them on every device, or with `--missing "
-                        "restore` to put them back"
-                    )
+                    raise questions.about_missing_rows(table.app.name, missing, shown)
 
     def _compare(self, table: BoundTable, rows: Iterable[FileRow]) -> None:
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
@@ -153,7 +164,14 @@ class FileReader:
             yield from (each for each in shown if app_file.read_row(self._db, table.app, each[1]) is None)
             after = page[-1][0]
 
-    def _match(self, table: BoundTable) -> None:
+    def _back_up(self) -> None:
+        """Copy the file as it is now. The application may have written to it since the user called it new."""
+        session = self._session
+        session.backup = backups.back_up(session.host, session.path, session.host.home, session.now_ms)
+        sample = f"{session.path} gets the mesh's rows; its own are kept in {session.backup}"
+        session.run(lambda workspace: workspace.context.record_notice(workspace.tx, REPLACED, None, sample))
+
+    def _match(self, table: BoundTable, root_id: Any) -> None:
         session, db = self._session, self._db
         stamp = app_file.read_stamp(db)
         largest = (
@@ -161,15 +179,11 @@ class FileReader:
             if table.is_numbered
             else 0
         )
-
-        def new_ids() -> Iterator[int]:
-            session.check_references(table)
-            # The application is numbering from the current block meanwhile.
-            return filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
-
+        # The application is numbering from the current block meanwhile.
+        new_ids = filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
         last = session.state.note_before_match
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
-        matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids)
+        matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
 
         def rows() -> Iterator[FileRow]:
@@ -178,9 +192,13 @@ class FileReader:
                 yield row._replace(note=noted.note) if noted else row
             yield from notes.values()
 
-        for page in self._pages(rows()):
-            session.run(partial(matcher.read, rows=page))
-        session.run(matcher.finish)
+        self._read_with(matcher, rows())
+        check_references(session, self._suspects, {table.app.name: matcher.moved})
+
+    def _read_with(self, reader: Matcher | Replacer, rows: Iterable[FileRow]) -> None:
+        for page in self._pages(rows):
+            self._session.run(partial(reader.read, rows=page))
+        self._session.run(reader.finish)
 
     def _pages(self, rows: Iterable[FileRow]) -> Iterator[list[FileRow]]:
         page: list[FileRow] = []

@@ -19,7 +19,7 @@ from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table,
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
-from meshnode.features.adoption import lifecycle, status, store_move
+from meshnode.features.adoption import backups, lifecycle, status, store_move
 from meshnode.features.adoption.follower import Follower, LoopHost
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.session import Session
@@ -31,15 +31,14 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing, Question
 from meshnode.util.paths import path_of
 from meshnode.util.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
-BACKUPS: Final = "before-adopt"  # the folder in the home
 _UNCHECKED: Final = "versions are not checked, so a data migration can apply twice: use `--version-check` before one"
-_ANSWERS: Final = {"copy": Existing.COPY, "merge": Existing.MERGE}
+_ANSWERS: Final = {"replace": Existing.NEW, "copy": Existing.COPY, "merge": Existing.MERGE, "edited": Existing.EDITED}
 
 
 class AdoptionService:
@@ -79,7 +78,7 @@ class AdoptionService:
     ) -> AdoptedView:
         self._runtime.check_open()
         if existing is not None and existing not in _ANSWERS:
-            raise UsageError(f"`existing` must be copy or merge, not {quoted(existing)}")
+            raise UsageError(f"`existing` must be replace, copy, merge or edited, not {quoted(existing)}")
         if missing not in (None, Missing.DELETE, Missing.RESTORE):
             raise UsageError(f"`missing` must be delete or restore, not {quoted(missing or '')}")
         if isinstance(tables, str) or isinstance(local, str):
@@ -233,13 +232,14 @@ class AdoptionService:
             readable_by_others=os.name == "posix" and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH)),  # noqa: ASYNC240
             local=proposal.state.local,
             changes=proposal.changes,
+            warnings=proposal.warnings,
             dry_run=dry_run,
         )
         if dry_run:
-            return view
+            return replace(view, question=Question.EXISTING.value if proposal.is_undecided else "")
         if proposal.is_new:
-            folder = self._runtime.home.path / BACKUPS
-            view = replace(view, backup=str(await host.run(lambda: lifecycle.back_up(host, path, folder, wall_ms()))))
+            backup = await host.run(lambda: backups.back_up(host, path, host.home, wall_ms()))
+            view = replace(view, backup=str(backup))
         if in_store:
             await self._move_store_out()
         follower = await self._record(path, request)
@@ -247,8 +247,16 @@ class AdoptionService:
         step = await follower.settle(math.inf)
         if step.is_error:
             raise StoreError(f"{path} is adopted, but cannot sync yet: {step.problem}")
-        warnings = [*follower.copy.warnings, *([] if proposal.options.check_versions else [_UNCHECKED])]
-        return replace(view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=warnings)
+        session, unchecked = follower.copy.session, [] if proposal.options.check_versions else [_UNCHECKED]
+        return replace(
+            view,
+            signed=follower.copy.signed - signed,
+            backup=str(session.backup or view.backup),
+            waiting=step.problem,
+            warnings=[*view.warnings, *follower.copy.warnings, *unchecked],
+            question=session.state.question.value,
+            suspects=status.suspect_views(session.state),
+        )
 
     async def _record(self, path: Path, request: Request) -> Follower:
         """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""

@@ -10,18 +10,18 @@ from typing import Final, Protocol, TypeVar
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError
-from meshnode.features.adoption.file import app_file, ledgers, schema
+from meshnode.features.adoption.file import app_file, ledgers
 from meshnode.features.adoption.file.id_blocks import IdBlocks, slot_of
 from meshnode.features.adoption.migrations.versions import Version, version_of
+from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.sync import checkout
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
-from meshnode.features.adoption.sync.matching import QuestionError
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import FileVersion
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Queue
+from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Question, Queue
 from meshnode.store.tables.definition import quote
 
 T = TypeVar("T")
@@ -32,6 +32,8 @@ _SIGNED_KEPT: Final = 64
 
 class Host(Protocol):
     """The node, as the thread of an adopted file sees it."""
+
+    home: Path
 
     def transact(self, job: Callable[[Context, Tx], T]) -> T:
         """Run a job in a transaction of the store, and wait for it."""
@@ -66,6 +68,8 @@ class Session:
         self.now_ms = 0
         self.has_deferred = False
         self.schema_version = -1
+        self.present: set[str] = set()  # the folded names of the file's schema objects
+        self.backup: Path | None = None  # the copy that was made before the file's rows were replaced
         self.ledgers: list[str] = []  # the queries that read the file's version
         self.file_version: FileVersion | None = None  # as prepared; `state.version` follows at the next capture
         self.saw_migration = False  # the node was running when the version changed
@@ -108,8 +112,7 @@ class Session:
             self._policy_generation = context.policy_generation
             mesh = workspace.mesh
             self.schema_generation, self.is_behind = mesh.generation, mesh.versions.any_ahead_of(self._version)
-            deferred = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1"
-            self.has_deferred = tx.execute(deferred, (self.file_no, Queue.DEFERRED.value)).fetchone() is not None
+            self.has_deferred = workspace.has_queued(Queue.DEFERRED)
             return result, file._replace(state=state), read_bindings(tx, self.file_no)
 
         result, file, self.bindings = self.run(run)
@@ -125,10 +128,15 @@ class Session:
                 return file
         raise NotFoundError(f"{self.path} is no longer adopted")
 
-    def record_problem(self, problem: str) -> None:
+    def record_problem(self, problem: str, asked: QuestionError | None) -> None:
         """Store why the file is not current, for `status` and `wait`."""
+
+        def job(_workspace: Workspace, state: FileState) -> None:
+            state.problem, state.question = problem, asked.question if asked else Question.NONE
+            state.suspects = [(each.name, each.likely, each.evidence) for each in (asked.suspects if asked else ())]
+
         if problem != self.state.problem:
-            self.update(lambda _workspace, state: setattr(state, "problem", problem))
+            self.update(job)
 
     # --- Positions
 
@@ -178,15 +186,3 @@ class Session:
             ).fetchone()[0]
             for table in self.numbered
         }
-
-    def check_references(self, table: BoundTable, is_affected: Callable[[str, str], bool] = lambda *_: True) -> None:
-        """Raise QuestionError if moving or hiding a row of this table could leave a column pointing to another row."""
-        texts = {each.app.name: each.text for each in self.tables}
-        suspects = schema.suspected_references([each.app for each in self.tables], table.app, self.options.references)
-        names = [f"{child.name}.{column}" for child, column in suspects if is_affected(texts[child.name], column)]
-        if names:
-            raise QuestionError(
-                f"two different rows of table {table.app.name!r} have the same id, and {', '.join(names)} may refer to "
-                f"it: run `meshnode adopt` again with `--reference {names[0]}=TABLE` for each such column, where "
-                "TABLE is the table whose ids it holds, or is empty if there is none"
-            )

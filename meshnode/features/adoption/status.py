@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sqlite3
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from meshnode.api.views.common import AdoptedFileView
+from meshnode.api.views.common import AdoptedFileView, SuspectView
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.adoption.file import app_file, ledgers, schema, setup
+from meshnode.features.adoption.file.missing_parents import missing_parents
 from meshnode.features.adoption.migrations.report import version_differences
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, Queue
+from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue
 from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
@@ -23,6 +25,30 @@ _LOCKED: Final = "is locked by another program"
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
     """Describe each adopted file as the store knows it."""
     return [_view(tx, home, file) for file in adopted_files.read_all(tx)]
+
+
+def suspect_views(state: FileState) -> list[SuspectView]:
+    """Describe the columns that a paused file asks about."""
+    return [SuspectView(column=column, likely=likely, evidence=evidence) for column, likely, evidence in state.suspects]
+
+
+def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
+    """Return what is wrong with the set of tables that each file syncs, and what to do. This opens the files."""
+    gaps = []
+    for file in adopted_files.read_all(tx):
+        path, options = home / file.path, file.options
+        with suppress(MeshError), app_file.open_file(path) as db, app_file.transaction(db):  # reported elsewhere
+            synced = set(options.tables).difference(file.state.local)
+            unasked = [name for name in file.state.local if name not in options.excluded]
+            local = [name for name in unasked if not ledgers.is_tool_table(name)]
+            usable = [each.name for each in schema.describe(db, local, {})[0] if each.has_nullable_key]
+            if usable and options.whole and not options.nullable_keys:
+                problem = f"{path} has tables that can sync now, and do not: {', '.join(sorted(usable))}"
+                gaps.append((problem, "run `meshnode adopt` again with this file, on every device"))
+            for each in missing_parents(db, synced, set(local).difference(usable), options.references):
+                problem = f"in {path}, {each.text}, which stays local, so other devices get rows without their parents"
+                gaps.append((problem, "run `meshnode release`, and then `meshnode adopt`, which lists the choices"))
+    return gaps
 
 
 def unfinished_work(tx: Tx, home: Path) -> dict[str, str]:
@@ -106,6 +132,8 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}"),  # noqa: S608
         problem=file.state.problem,
         versions=version_differences(tx, file),
+        question=file.state.question.value,
+        suspects=suspect_views(file.state),
     )
 
 

@@ -7,27 +7,31 @@ the other way round, so a locked file cannot hold up replication.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from meshnode.errors import BusyError, MeshError, StoreError
+from meshnode.features.adoption import undeclared_references
 from meshnode.features.adoption.file import app_file, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.migrations import follow_up
+from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, await_version
 from meshnode.features.adoption.preparation import AWAITS_CHANGESET, AWAITS_CONTENT, AWAITS_PEER, Preparation
+from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
 from meshnode.features.adoption.sync import checkout, signing
 from meshnode.features.adoption.sync.checkout import Plan
-from meshnode.features.adoption.sync.matching import QuestionError
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure_store
 from meshnode.store.tables.adopted_files import FileState
-from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
+
+UNLINKED: Final = "unlinked"
+"""The notice kind for rows of a local table whose parent was either deleted or given another key."""
 
 NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
 NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
@@ -49,6 +53,14 @@ class Step(NamedTuple):
         return self.problem in (AWAITS_PEER, AWAITS_CONTENT, AWAITS_CHANGESET)
 
 
+class _UncheckedError(Exception):
+    """Takes a plan back until the file has been searched for undeclared references to the rows that it hides."""
+
+    def __init__(self, plan: Plan, hidden: dict[str, set[Any]]) -> None:
+        super().__init__()
+        self.plan, self.hidden = plan, hidden
+
+
 class WorkingCopy:
     """One adopted file. Calls must not overlap."""
 
@@ -58,7 +70,7 @@ class WorkingCopy:
         self.session = Session(file_no, path, host)
         self._preparation = Preparation(self.session)
         self._rejected: dict[RowId, str] = {}
-        self._question: tuple[object, str] | None = None
+        self._question: tuple[object, QuestionError] | None = None
         self._unsigned = True  # the store may have captured rows to sign
 
     @property
@@ -71,17 +83,18 @@ class WorkingCopy:
 
         With `only_if_written`, the store is not used unless the file has changed since the last round.
         """
+        asked = None
         try:
             with app_file.open_file(self._path) as db:
                 step = Step() if only_if_written and self._is_captured(db) else self._step(db)
         except FileChangedError:
             return Step(more=True)
         except QuestionError as question:
-            step = Step(problem=str(question))
+            step, asked = Step(problem=str(question)), question
         except MeshError as error:
             step = Step(problem=str(error), retry=True, is_error=True)
         with suppress(MeshError):  # the store may be what failed
-            self.session.record_problem(step.problem)
+            self.session.record_problem(step.problem, asked)
         return step
 
     def _is_captured(self, db: sqlite3.Connection) -> bool:
@@ -117,7 +130,8 @@ class WorkingCopy:
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
         waits = plan.delayed or plan.awaits_repair or session.has_deferred or bool(session.state.recount)
-        return Step(plan.more, AWAITS_CHANGESET if plan.delayed else self._preparation.problem, waits)
+        problem = waiting_text(plan.awaited) if plan.awaited else self._preparation.problem
+        return Step(plan.more, AWAITS_CHANGESET if plan.delayed else problem, waits)
 
     # --- Capture
 
@@ -128,11 +142,11 @@ class WorkingCopy:
         rows = None if session.is_matching else (session.schema_version, app_file.last_note(db))
         asked = (session.options, state.existing, state.missing, state.position, rows)
         if self._question is not None and self._question[0] == asked:
-            raise QuestionError(self._question[1])
+            raise self._question[1].with_traceback(None)
         try:
             captured = FileReader(session, db).capture()
         except QuestionError as question:
-            self._question = (asked, str(question))
+            self._question = (asked, question)
             raise
         self._unsigned |= captured
         return captured
@@ -162,7 +176,7 @@ class WorkingCopy:
     def _check_out(self, db: sqlite3.Connection, *, force: bool) -> Plan:
         """Plan without the lock, which is taken only if the file must change."""
         session = self.session
-        plan, largest = self._plan(force=force)
+        plan, largest = self._plan(db, force=force)
         if session.state.planned is None:
             return plan
         with app_file.transaction(db, write=True):
@@ -174,7 +188,7 @@ class WorkingCopy:
                     return Plan(more=True)
                 self._capture(db)
                 self._sign_all()
-                plan, largest = self._plan(force=True)
+                plan, largest = self._plan(db, force=True)
             if not self._write(db, plan, largest):
                 db.rollback()
                 return Plan(more=True)
@@ -182,22 +196,28 @@ class WorkingCopy:
         self._rejected.clear()
         return plan
 
-    def _plan(self, *, force: bool) -> tuple[Plan, dict[int, int]]:
-        """Return the plan, and the largest id in the store of each numbered table."""
-        session = self.session
+    def _plan(self, db: sqlite3.Connection, *, force: bool) -> tuple[Plan, dict[int, int]]:
+        """Return the plan, and the largest id in the store of each numbered table. Raises QuestionError."""
+        session, checked = self.session, dict[str, set[Any]]()
 
         def job(workspace: Workspace, state: FileState) -> tuple[Plan, dict[int, int]]:
             follow_up.restore_edits(workspace, state)
-            plan = checkout.plan(workspace, self._rejected)
+            plan = checkout.plan(workspace, self._rejected, TableWaits(workspace, session.options, session.present))
             state.waiting = sorted({*state.waiting, *plan.unmigrated})
-            for table, row_id in plan.collisions:
-                session.check_references(table, _has_value(workspace, row_id))
+            hidden = undeclared_references.hidden_keys(workspace, plan)
+            if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):
+                raise _UncheckedError(plan, hidden)  # the store's writer must not wait for the file
             if not (plan.edits or force):
                 return plan, {}
             state.planned = session.next_position(workspace, state.position)
             return plan, session.largest_ids(workspace)
 
-        return session.update(job)
+        while True:
+            try:
+                return session.update(job)
+            except _UncheckedError as unchecked:
+                undeclared_references.check_checkout(session, db, unchecked.plan.edits, unchecked.hidden)
+                checked.update(unchecked.hidden)
 
     def _write(self, db: sqlite3.Connection, plan: Plan, largest: dict[int, int]) -> bool:
         """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out."""
@@ -206,12 +226,15 @@ class WorkingCopy:
         tables = [table.app for table in session.tables]
         if plan.edits:
             writer.limit_triggers(db, tables)
-        if rejected := writer.write_edits(db, plan.edits):
+        with local_children.following_parents(db, plan.edits, tables, session.options.references) as unlinked:
+            rejected = writer.write_edits(db, plan.edits)
+        if rejected:
             if rejected.keys() <= self._rejected.keys():
                 raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
             self._rejected.update(rejected)
             return False
-        local_children.follow_parents(db, plan.edits, tables)
+        if unlinked:
+            session.run(partial(_report_unlinked, sorted(unlinked)))
         if app_file.last_note(db) != session.state.note:
             raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
         for table in session.numbered:
@@ -246,9 +269,7 @@ class WorkingCopy:
         self.session.update(done)
 
 
-def _has_value(workspace: Workspace, value: int) -> Callable[[str, str], bool]:
-    def has_value(table: str, column: str) -> bool:
-        sql = f"SELECT 1 FROM {quote(table)} WHERE {quote(column)} = ? LIMIT 1"  # noqa: S608
-        return workspace.tx.execute(sql, (value,)).fetchone() is not None
-
-    return has_value
+def _report_unlinked(tables: list[str], workspace: Workspace) -> None:
+    sample = "its rows were kept although their parent is gone, because that may only have got another key"
+    for table in tables:
+        workspace.context.record_notice(workspace.tx, UNLINKED, None, sample, table=table)

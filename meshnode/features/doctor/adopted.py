@@ -21,6 +21,7 @@ class AdoptedFacts:
     tables: int = 0
     problems: dict[str, str] = field(default_factory=dict)  # by path
     running: bool = False
+    gaps: list[tuple[str, str]] = field(default_factory=list)  # tables that should sync and do not, and what to do
 
 
 async def probe_adopted(context: DiagnosticContext) -> AdoptedFacts:
@@ -36,12 +37,14 @@ def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
             raise CheckSkippedError("the database has a different format version (see the `database` check)")
         files = status.file_views(tx, context.home.path)
         problems = (status.lasting_problems if context.running else status.unfinished_work)(tx, context.home.path)
-        return AdoptedFacts(sum(len(file.tables) for file in files), problems, context.running)
+        gaps = status.schema_gaps(tx, context.home.path)
+        return AdoptedFacts(sum(len(file.tables) for file in files), problems, context.running, gaps)
 
 
 def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
-    """Report the files that are not current."""
+    """Report the files that are not current, or that sync only half of their schema."""
     todo = "see `meshnode status` if it persists" if facts.running else "run `meshnode up`"
     findings = [warned("adopted", f"{path} is not current: {why}", todo) for path, why in facts.problems.items()]
+    findings += [warned("adopted", *gap) for gap in facts.gaps]
     tables = f"{pluralize(facts.tables, 'table')} watched" if facts.tables else "no table is adopted"
     return or_passed("adopted", findings, tables)

@@ -12,10 +12,11 @@ from typing import Final
 from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.adoption.file.schema import suspected_references
+from meshnode.features.adoption.file import app_file
+from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import bindings
-from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.features.adoption.sync.bindings import Scan
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
@@ -37,13 +38,14 @@ _NOT_IN_FILE: Final = {
 
 
 def tables_with_ids(sessions: Sequence[Session]) -> set[int]:
-    """Return the numbers of the tables that SQLite numbers, and of those that may refer to them."""
+    """Return the numbers of the tables that SQLite numbers, and of those that may refer to them. This blocks."""
     found: set[int] = set()
     for session in sessions:
+        references = _references(session)
         parents = [table for table in session.tables if table.token is not None]
         while parents:
             found.update(table.no for table in parents)
-            children = {name for parent in parents for name in _children(session, parent)}
+            children = {child for parent in parents for child, other in references if other == parent.app.name}
             parents = [table for table in session.tables if table.app.name in children and table.no not in found]
     return found
 
@@ -95,7 +97,9 @@ def _is_unique_delete(tx: Tx, table: ReplicatedTable | None, key_bytes: bytes) -
     return tx.execute(sql, key[:1]).fetchone() is None
 
 
-def _children(session: Session, parent: BoundTable) -> set[str]:
-    tables = [each.app for each in session.tables]
-    declared = {table.name for table in tables if any(each.parent == parent.app.name for each in table.references)}
-    return declared | {table.name for table, _ in suspected_references(tables, parent.app, session.options.references)}
+def _references(session: Session) -> set[tuple[str, str]]:
+    """Return each table of a file with each table that it refers to, or may."""
+    with app_file.open_file(session.path) as db, app_file.transaction(db):
+        suspects = Suspects(db, session.options.references).plausible
+    declared = {(table.app.name, each.parent) for table in session.tables for each in table.app.references}
+    return declared | {(each.table, parent) for each in suspects for parent in each.parents}

@@ -178,7 +178,7 @@ class JoinService:
             await storage.transact(missing_content.check_none)
         for path, problem in problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
-        rematched = adopted.tables_with_ids(self._adoption.sessions)
+        rematched = await asyncio.to_thread(adopted.tables_with_ids, self._adoption.sessions)
         await storage.transact(lambda context, tx: adopted.check_files_complete(context, tx, rematched))
         await storage.transact(deleted_rows.check_restorable)
 

@@ -172,6 +172,16 @@ def position_up_to(tx: Tx, site_no: int, hlc: Hlc) -> int | None:
     return None if found is None else int(found[0])
 
 
+def latest_below(tx: Tx, site_no: int, hlc: Hlc, limit: int) -> list[Event]:
+    """Return the site's newest events below `hlc`, newest first."""
+    found = tx.execute(
+        "SELECT position FROM meshnode_log WHERE site_no = ? AND (physical, logical) < (?, ?)"
+        " ORDER BY physical DESC, logical DESC LIMIT ?",
+        (site_no, to_sql(hlc.physical), to_sql(hlc.logical), limit),
+    ).fetchall()
+    return [event for (position,) in found if (event := read_row(tx, position)) is not None]
+
+
 def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
     """Return the site's lowest clock at or above `hlc`, or None."""
     found = tx.execute(

@@ -29,9 +29,20 @@ class Existing(StrEnum):
     ASK = "ask"
     COPY = "copy"  # an older copy: one id means one row
     MERGE = "merge"  # an unrelated database: one id may mean two rows
-    REPLACED = "replaced"  # a file that was never adopted has taken the place of the adopted one
-    RELEASED = "released"  # a copy that was written without capture triggers
+    NEW = "replace"  # a new database, whose rows give way to the mesh's
+    EDITED = "released"  # a copy that was written without capture triggers
+    UNIDENTIFIED = "replaced"  # a file at a known path, with nothing to show that it is the one that synced
     CURRENT = "current"  # the file that the store was just moved out of
+
+
+class Question(StrEnum):
+    """What the user must decide before a file can sync."""
+
+    NONE = ""
+    EXISTING = "existing"  # what the file's rows are to the mesh's
+    ROOT = "root"  # what to do about a merge that would give the mesh a second root row
+    REFERENCES = "references"  # which tables some columns refer to
+    MISSING = "missing"  # what becomes of the rows that a rebuild left out
 
 
 class Queue(IntEnum):
@@ -69,6 +80,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True):
     id_block: int = ID_BLOCK
     journal_mode: str = "wal"
     primary: bool = False  # the file shows the tables of `table add`, and serves `query` and `open_database`
+    nullable_keys: bool = False  # a UNIQUE index without NOT NULL can be a key; off in files of earlier releases
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -99,7 +111,11 @@ class FileState(msgspec.Struct, kw_only=True):
     missing: Missing = Missing.ASK
     released: bool = False
     released_ms: int = 0
+    released_mark: int = 0  # the schema cookie that `release` gave the file, by which it is recognized
     problem: str = ""  # why the file is paused
+    question: Question = Question.NONE
+    suspects: list[tuple[str, str, str]] = []  # for that question: `table.column`, its likely parent, and the evidence
+    table_names: list[str] | None = None  # all the file's tables, as of the last capture
     local: dict[str, str] = {}  # tables that do not sync, with reasons
 
 

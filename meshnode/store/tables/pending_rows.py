@@ -33,6 +33,15 @@ def add(tx: Tx, rows: Iterable[RowId], changeset: bytes = ALONE) -> None:
         )
 
 
+def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
+    """Queue a row ahead of all others."""
+    tx.execute(
+        "INSERT OR IGNORE INTO meshnode_pending (seq, table_no, key, changeset)"
+        " SELECT coalesce(min(seq), 1) - 1, ?, ?, ? FROM meshnode_pending",
+        (*row, changeset),
+    )
+
+
 def add_table(tx: Tx, table_no: int) -> None:
     """Queue every row of a table."""
     tx.execute(

@@ -127,8 +127,8 @@ def test_a_write_between_planning_and_locking_is_captured_first(tmp_path, monkey
     b.receive(a)
     plan, writes = b.copy._plan, ["UPDATE t SET w = 'local'"]
 
-    def plan_and_write(**options):
-        result = plan(**options)
+    def plan_and_write(db, **options):
+        result = plan(db, **options)
         if writes:
             b.do(writes.pop())
         return result

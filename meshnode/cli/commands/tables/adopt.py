@@ -4,8 +4,8 @@ The file is backed up in the node's home, and then gets capture triggers, two sm
 cannot sync stay local and are listed with the reason. The node and the application may both keep running. Run the
 command again to add tables that were left out, or to answer a question that `status` shows.
 
-On a device that joined the mesh, existing rows are compared with the mesh's once the node has caught up with a peer.
-They never overwrite newer data.
+On a device that joined the mesh, a terminal asks whether a file with rows is new, a copy or separately used. Its rows
+are compared with the mesh's once the node has caught up with a peer, and never overwrite newer data.
 """
 
 from __future__ import annotations
@@ -14,18 +14,28 @@ import argparse
 import asyncio
 import os
 import sys
+from collections.abc import Sequence
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.adoption import AdoptedView
-from meshnode.api.views.common import parse_class, parse_table
+from meshnode.api.views.common import SuspectView, parse_class, parse_table
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_one, print_warnings, printable
 from meshnode.cli.progress import progress
+from meshnode.cli.prompts import ask, choose
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize, quoted
 
 _POLL_S = 0.2
+_ORIGINS = {  # each answer's `--existing`, and what it means
+    "new": ("replace", "the application has just created it; back it up, and give it the mesh's rows"),
+    "copy": ("copy", "it is a copy of another device's file; where they differ, the mesh wins"),
+    "separate": ("merge", "it was used separately; add its rows to the mesh's"),
+    "edited": ("edited", "it synced before and has been changed since; sync those changes"),
+}
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -38,8 +48,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--schema", metavar="NAME", help="replicate the tables as NAME.table, to keep two files apart")
     parser.add_argument(
         "--existing",
-        choices=("copy", "merge"),
-        help="if ids overlap with the mesh's: the file is an older copy, or an unrelated database to merge",
+        choices=("replace", "copy", "merge", "edited"),
+        help="the file is new and gets the mesh's rows, is an older copy, was used separately, or has later changes",
     )
     parser.add_argument(
         "--missing",
@@ -74,7 +84,8 @@ def run(options: argparse.Namespace) -> int:
     if options.table_class is not None:
         parse_class(options.table_class)
     references = dict(map(_parse_reference, options.reference))
-    view = connect.write(options, "adopt", lambda node: _adopt(node, options, references))
+    is_interactive = sys.stdin.isatty() and sys.stderr.isatty() and options.output not in ("json", "jsonl")
+    view = (_adopt_asking if is_interactive and not options.dry_run else _adopt_once)(options, references)
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
     else:
@@ -91,6 +102,39 @@ def _parse_reference(text: str) -> tuple[str, str]:
     if not equals or "." not in column:
         raise UsageError(f"invalid reference {quoted(text)}: use TABLE.COLUMN=PARENT")
     return column, parent
+
+
+def _adopt_once(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    return connect.write(options, "adopt", lambda node: _adopt(node, options, references))
+
+
+def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    """Adopt the file, and put its questions to the user for as long as they answer them."""
+    preview = argparse.Namespace(**{**vars(options), "dry_run": True})
+    if options.existing is None and _adopt_once(preview, references).question == "existing":
+        options.existing = _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
+    view = first = _adopt_once(options, references)
+    while True:
+        if view.question == "existing" and options.existing is None:
+            options.existing = _ask_origin(f"The file is paused: {printable(view.waiting)}.", may_be_edited=True)
+        elif view.question == "references" and _accepts_likely_answers(view.suspects):
+            references.update({each.column: each.likely for each in view.suspects})
+        else:
+            return replace(view, changes=first.changes, backup=view.backup or first.backup)
+        view = _adopt_once(options, references)
+
+
+def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
+    choices = {name: meaning for name, (_, meaning) in _ORIGINS.items() if may_be_edited or name != "edited"}
+    return _ORIGINS[choose(f"{reason} What is it?", choices)][0]
+
+
+def _accepts_likely_answers(suspects: Sequence[SuspectView]) -> bool:
+    print("Some rows must be hidden, merged or renumbered, and these columns may refer to them:", file=sys.stderr)
+    for each in suspects:
+        answer = f"refers to {each.likely}" if each.likely else "is no reference"
+        print(printable(f"  {each.column} {answer} ({each.evidence})"), file=sys.stderr)
+    return bool(ask("Is all of that right?"))
 
 
 async def _adopt(node: Operations, options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:

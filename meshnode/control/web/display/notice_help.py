@@ -71,6 +71,13 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
     "schema-drift": NoticeHelp("Peers write columns that are missing here", "Add the columns here: see Tables."),
     "schema-limit": NoticeHelp("A table definition exceeds a limit", "Add the table on each device that needs it."),
+    "replaced": NoticeHelp(
+        "A file got the mesh's rows", "Delete its backup once you are sure that you do not need it."
+    ),
+    "unlinked": NoticeHelp(
+        "Local rows refer to a key that is gone",
+        "In the application, give them the new key or delete them.",
+    ),
     "table-unusable": NoticeHelp("A table cannot sync", "See Tables for the reason, then alter the table in SQLite."),
     "withheld": NoticeHelp(
         "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."

@@ -13,6 +13,7 @@ from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.store.sqlite.connection import defer_checkpoints, flush_fully
 from meshnode.store.sqlite.database import UnreadableText, read_text
 from meshnode.store.tables.adopted_files import Position
+from meshnode.store.tables.definition import quote
 from meshnode.util.sqlite_uri import sqlite_uri
 
 NOTES: Final = "meshnode_notes"
@@ -219,6 +220,12 @@ def all_rows(db: sqlite3.Connection, table: AppTable) -> Iterator[FileRow]:
 def has_rows(db: sqlite3.Connection, table: AppTable) -> bool:
     """Return whether a table has any rows."""
     return bool(db.execute(f"SELECT 1 FROM {table.quoted} LIMIT 1").fetchall())  # noqa: S608
+
+
+def count_without_key(db: sqlite3.Connection, table: AppTable) -> int:
+    """Count the rows that have a null in their key."""
+    where = " OR ".join(f"{quote(name)} IS NULL" for name in table.key_names)
+    return int(db.execute(f"SELECT count(*) FROM {table.quoted} WHERE {where}").fetchall()[0][0])  # noqa: S608
 
 
 def count_rows(db: sqlite3.Connection, table: AppTable) -> int:

@@ -44,6 +44,11 @@ def is_tool_table(name: str) -> bool:
     return fold(name) in _LEDGERS or fold(name) in _TOOL_STATE
 
 
+def is_scratch(name: str) -> bool:
+    """Return whether a table is the copy that a migration tool makes to rebuild another."""
+    return name.startswith(("new__", "_alembic_tmp_", "_knex_temp_"))
+
+
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     """Return a query for the migration names of each ledger: a known tool's, or an excluded table named like one."""
     queries = []

@@ -1,75 +1,172 @@
-"""Keep the foreign keys of local tables right when a checkout deletes or renumbers their parents.
+"""Keep the references of local tables right when a checkout deletes their parents or changes their keys.
 
-SQLite's own actions are off during a checkout, because their effects on synced tables arrive as events.
+SQLite's own actions are off during a checkout, because their effects on synced tables arrive as events. Rows that will
+follow a parent are first parked under a value that no parent has. Then two parents can swap their keys, and a trigger
+that cleans up after the old key finds nothing.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
-from itertools import groupby
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import count, groupby
 from typing import Any, Final, NamedTuple
 
 from meshnode.features.adoption.file.app_file import needs_application_code
 from meshnode.features.adoption.file.sql_text import fold
-from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.store.tables.definition import quote
 
-_PARKED: Final = -(2**62)  # ids are moved below this first, so that two rows can swap theirs under a UNIQUE index
+_PARKED: Final = -(2**52)  # the first parking value; a REAL column still tells them apart
+_CLEARS: Final = ("SET NULL", "SET DEFAULT")
 
 
 class _ForeignKey(NamedTuple):
-    table: str  # quoted, like the columns
-    columns: list[str]
-    parent: AppTable
-    parent_columns: list[str]
+    table: str
+    columns: tuple[str, ...]  # folded, like the parent and its columns
+    parent: str
+    parent_columns: tuple[str, ...]  # empty for its primary key
     on_delete: str
+    on_update: str
 
 
-def follow_parents(db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[AppTable]) -> None:
-    """Apply ON DELETE actions for deleted rows, and follow rows whose key changed. Hiding a row changes nothing."""
-    edits = [edit for edit in edits if edit.deleted or edit.moves]
-    for key in list(_foreign_keys(db, synced)) if edits else ():
-        changes = [(edit.before or {}, edit.after) for edit in edits if edit.table is key.parent]
+class _Link:
+    """A reference from a local table to a synced one."""
+
+    def __init__(self, db: sqlite3.Connection, key: _ForeignKey, parent: AppTable) -> None:
+        self.key, self.parent, self._db = key, parent, db
+        names = {fold(name): name for name in parent.names}
+        self.parent_columns = [names[name] for name in key.parent_columns]
+        self._table, self._columns = f"main.{quote(key.table)}", [*map(quote, key.columns)]
+        target = next((each for each in parent.uniques if {*(each.columns or ())} == {*self.parent_columns}), None)
+        collations = dict(zip(target.columns or (), target.collations, strict=True)) if target else {}
+        self._where = " AND ".join(
+            f"{name} = ? COLLATE {collations.get(theirs, 'BINARY')}"
+            for name, theirs in zip(self._columns, self.parent_columns, strict=True)
+        )
+
+    def has_children(self, parent: Values) -> bool:
+        return bool(self._execute(f"SELECT 1 FROM {self._table} WHERE {self._where} LIMIT 1", self._values(parent)))  # noqa: S608
+
+    def apply(self, action: str, parent: Values) -> None:
+        """Carry out an action that leaves the children without this parent."""
+        if action == "CASCADE":
+            self._execute(f"DELETE FROM {self._table} WHERE {self._where}", self._values(parent))  # noqa: S608
+        elif action in _CLEARS:
+            sql = "SELECT lower(name), dflt_value FROM pragma_table_info(?, 'main') WHERE dflt_value NOT NULL"
+            defaults = dict(self._execute(sql, [self.key.table])) if action == "SET DEFAULT" else {}
+            values = ", ".join(f"{quote(name)} = ({defaults.get(name, 'NULL')})" for name in self.key.columns)
+            self._execute(f"UPDATE OR IGNORE {self._table} SET {values} WHERE {self._where}", self._values(parent))  # noqa: S608
+
+    def park(self, parent: Values, number: int) -> Any:
+        """Detach a parent's children, and return the value under which they wait."""
+        values = self._values(parent)
+        spot = str(number).encode() if isinstance(values[0], bytes) else number  # a STRICT table checks the type
+        self._execute(f"UPDATE {self._table} SET {self._columns[0]} = ? WHERE {self._where}", [spot, *values])  # noqa: S608
+        return spot
+
+    def attach(self, spot: Any, parent: Values) -> None:
+        """Give the waiting children a parent, except those that a UNIQUE index then refuses."""
+        values = ", ".join(f"{name} = ?" for name in self._columns)
+        sql = f"UPDATE OR IGNORE {self._table} SET {values} WHERE {self._columns[0]} = ?"  # noqa: S608
+        self._execute(sql, [*self._values(parent), spot])
+
+    def _values(self, parent: Values) -> list[Any]:
+        return [*map(parent.get, self.parent_columns)]
+
+    def _execute(self, sql: str, values: Sequence[Any]) -> list[Any]:
         try:
-            _on_delete(db, key, [before for before, after in changes if after is None])
-            if key.parent.rowid_key and key.parent_columns == list(key.parent.key_names):
-                name = key.parent_columns[0]
-                _renumber(db, key, [(old[name], new[name]) for old, new in changes if new and old[name] != new[name]])
+            return self._db.execute(sql, values).fetchall()
         except sqlite3.OperationalError as error:
             if not needs_application_code(error):
                 raise
+            return []
 
 
-def _foreign_keys(db: sqlite3.Connection, synced: Sequence[AppTable]) -> Iterator[_ForeignKey]:
+@contextmanager
+def following_parents(
+    db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[AppTable], answers: Mapping[str, str]
+) -> Iterator[set[str]]:
+    """Have local rows follow the edits that the block writes. `answers` has the undeclared references.
+
+    Hiding a row changes nothing. The result has the tables with rows whose parent may have moved or been deleted.
+    """
+    edits = [edit for edit in edits if _loses_value(edit)]
+    changes = [
+        (link, edit, edit.before, edit.after or edit.successor)
+        for link in (_links(db, synced, answers) if edits else ())
+        for edit in edits
+        if edit.table is link.parent and edit.before
+    ]
+    parked, numbers = [], count(_PARKED, -1)
+    for link, edit, old, new in changes:
+        if new and differing(old, new, link.parent_columns):
+            if link.key.on_update in _CLEARS and not edit.is_remapped:
+                link.apply(link.key.on_update, old)
+            elif link.has_children(old):
+                parked.append((link, link.park(old, next(numbers)), old, new))
+    yield {link.key.table for link, edit, old, _ in changes if edit.may_have_moved and link.has_children(old)}
+    if not db.in_transaction:  # a constraint has rolled everything back
+        return
+    for link, edit, old, _ in changes:
+        if edit.deleted:
+            link.apply(link.key.on_delete, old)
+    for link, spot, _, new in parked:
+        link.attach(spot, new)
+    for link, spot, old, _ in parked:  # the new parent already has such a child
+        link.attach(spot, old)
+
+
+def _loses_value(edit: Edit) -> bool:
+    """Return whether an edit takes away a value that a reference could name."""
+    table, old, new = edit.table, edit.before, edit.after or edit.successor
+    if old and new:
+        return bool(differing(old, new, [*table.key_names, *table.claimed]))
+    return edit.deleted or edit.may_have_moved
+
+
+def _links(db: sqlite3.Connection, synced: Sequence[AppTable], answers: Mapping[str, str]) -> list[_Link]:
+    """Return the references of local tables to synced ones, including those through another local table's key."""
     parents = {fold(table.name): table for table in synced}
+    keys = [key for key in _foreign_keys(db, answers) if fold(key.table) not in parents]
+    found = []
+    for key in (each for each in keys if each.parent in parents):
+        parent = parents[key.parent]
+        wanted = key.parent_columns or tuple(map(fold, parent.key_names))
+        if len(wanted) == len(key.columns) and {*wanted} <= {*map(fold, parent.names)}:
+            found.append(key._replace(parent_columns=wanted))
+    for link in found:  # it grows
+        found += [each for key in keys if (each := _through(db, key, link)) and each not in found]
+    return [_Link(db, key, parents[key.parent]) for key in found]
+
+
+def _through(db: sqlite3.Connection, key: _ForeignKey, link: _ForeignKey) -> _ForeignKey | None:
+    """Return `key` as a reference to the parent of `link`, if it repeats the columns of `link`."""
+    if key.parent != fold(link.table) or link.on_update in _CLEARS:
+        return None
+    primary = db.execute("SELECT lower(name) FROM pragma_table_info(?, 'main') WHERE pk ORDER BY pk", (link.table,))
+    by_target = dict(zip(key.parent_columns or [name for (name,) in primary], key.columns, strict=False))
+    if not by_target.keys() >= {*link.columns}:
+        return None
+    on_delete = key.on_delete if link.on_delete == key.on_delete == "CASCADE" else ""
+    columns = tuple(by_target[name] for name in link.columns)
+    return _ForeignKey(key.table, columns, link.parent, link.parent_columns, on_delete, key.on_update)
+
+
+def _foreign_keys(db: sqlite3.Connection, answers: Mapping[str, str]) -> Iterator[_ForeignKey]:
     rows = db.execute(
-        'SELECT name, id, "table", on_delete, "from", "to" FROM main.sqlite_master, pragma_foreign_key_list(name,'
-        " 'main') WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%' ORDER BY name, id, seq"
+        'SELECT name, id, "table", on_delete, on_update, "from", "to" FROM main.sqlite_master,'
+        " pragma_foreign_key_list(name, 'main') WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%'"
+        " ORDER BY name, id, seq"
     ).fetchall()
-    for (table, _, parent_name, on_delete), parts in groupby(rows, lambda row: tuple(row[:4])):
-        columns, targets = zip(*(row[4:] for row in parts), strict=True)
-        if not all(isinstance(name, str) for name in (table, parent_name, *columns)):
-            continue
-        if fold(table) not in parents and (parent := parents.get(fold(parent_name))):
-            names = {fold(name): name for name in parent.names}
-            wanted = [names.get(fold(name), "") for name in (parent.key_names if None in targets else targets)]
-            if all(wanted) and len(wanted) == len(columns):
-                yield _ForeignKey(f"main.{quote(table)}", list(map(quote, columns)), parent, wanted, on_delete)
-
-
-def _on_delete(db: sqlite3.Connection, key: _ForeignKey, parents: list[Values]) -> None:
-    action = {
-        "CASCADE": f"DELETE FROM {key.table}",  # noqa: S608
-        "SET NULL": f"UPDATE OR IGNORE {key.table} SET {', '.join(f'{name} = NULL' for name in key.columns)}",  # noqa: S608
-    }.get(key.on_delete)
-    if action is not None:
-        where = " AND ".join(f"{name} = ?" for name in key.columns)
-        db.executemany(f"{action} WHERE {where}", [[*map(row.get, key.parent_columns)] for row in parents])
-
-
-def _renumber(db: sqlite3.Connection, key: _ForeignKey, moves: list[tuple[Any, Any]]) -> None:
-    sql = f"UPDATE {key.table} SET {key.columns[0]} = ? WHERE {key.columns[0]} = ?"  # noqa: S608
-    db.executemany(sql, [(_PARKED - at, old) for at, (old, _) in enumerate(moves)])
-    db.executemany(sql, [(new, _PARKED - at) for at, (_, new) in enumerate(moves)])
+    for (table, _, parent, *actions), parts in groupby(rows, lambda row: tuple(row[:5])):
+        columns, targets = zip(*(row[5:] for row in parts), strict=True)
+        named = () if None in targets else targets
+        if all(isinstance(name, str) for name in (table, parent, *columns, *named)):
+            yield _ForeignKey(table, (*map(fold, columns),), fold(parent), (*map(fold, named),), *actions)
+    for name, parent in answers.items():
+        table, _, column = name.rpartition(".")
+        if parent:
+            yield _ForeignKey(table, (fold(column),), fold(parent), (), "", "")

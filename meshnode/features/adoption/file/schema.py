@@ -27,7 +27,6 @@ NOT_CHOSEN: Final = "it was left out at adoption"
 BAD_NAME: Final = "its name is not UTF-8"
 LEDGER: Final = "it records which migrations ran on this device"
 _SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
-_ID_SUFFIX: Final = re.compile(r"(_[iI]|[a-z]I)[dD]\Z")
 _COLLATIONS: Final = ("BINARY", "NOCASE", "RTRIM")
 _NUMERIC: Final = (Affinity.INTEGER, Affinity.NUMERIC)
 
@@ -61,40 +60,6 @@ def describe(
             reasons[name] = str(error)
     linked = {each.name: replace(each, references=_references(db, each, tables, hints)) for each in tables.values()}
     return [linked[name] for name in _parents_first(linked)], reasons
-
-
-def suspected_references(
-    tables: Collection[AppTable], parent: AppTable, hints: Mapping[str, str]
-) -> list[tuple[AppTable, str]]:
-    """Return the columns that are named as if they held `parent`'s ids, but are not declared to.
-
-    An id column whose name fits no table, such as `entity_id`, may hold the ids of any.
-    """
-
-    def is_suspect(table: AppTable, column: Column) -> bool:
-        name = _letters(column.name)
-        if table is parent and column.name in table.key_names:
-            return False
-        if f"{table.name}.{column.name}" in hints or any(column.name in each.columns for each in table.references):
-            return False
-        if column.affinity not in (*_NUMERIC, Affinity.BLOB):
-            return False
-        if _is_named_after(name, parent) or (table is parent and name in ("parent", "parentid")):
-            return True
-        is_id = bool(_ID_SUFFIX.search(column.name)) and [column.name] != list(table.key_names)
-        return is_id and not any(_is_named_after(name, each) for each in tables)
-
-    return [(t, column.name) for t in tables for column in (*t.key, *t.columns.values()) if is_suspect(t, column)]
-
-
-def _is_named_after(name: str, table: AppTable) -> bool:
-    word = _letters(table.name.rpartition("_")[2])
-    stems = {_letters(table.name), word, word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word)}
-    return name in stems or name.endswith(tuple(stem + "id" for stem in stems if stem)) or name == table.name[:1] + "id"
-
-
-def _letters(name: str) -> str:
-    return fold(name).replace("_", "")
 
 
 def _describe(db: sqlite3.Connection, name: str) -> AppTable:
@@ -133,6 +98,7 @@ def _describe(db: sqlite3.Connection, name: str) -> AppTable:
         checked=read_by(checked),
         claimed=read_by(claimed),
         needs_evaluation=bool(checked or strict or derived),
+        has_nullable_key=not (declared_key or all(stored[column].not_null for column in key.columns)),
     )
     _check_names(table)
     _check_writable(db, table)
@@ -161,11 +127,14 @@ def _uniques(db: sqlite3.Connection, table: str, stored: Mapping[str, Column]) -
 
 
 def _choose_key(uniques: Sequence[Unique], stored: Mapping[str, Column]) -> Unique:
-    """Return the primary key, or else a unique index that covers every row."""
-    for each in sorted(uniques, key=lambda each: (not each.is_key, each.terms)):
-        if each.columns and (each.is_key or all(stored[name].not_null for name in each.columns)):
-            return replace(each, is_key=True)
-    raise RegistrationError("it has no primary key, so its rows cannot be identified across devices")
+    """Return the primary key, or else a unique index on plain columns, preferably one that allows no nulls."""
+
+    def preference(unique: Unique) -> tuple[bool, bool, tuple[str, ...]]:
+        return not unique.is_key, not all(stored[name].not_null for name in unique.columns or ()), unique.terms
+
+    if usable := [each for each in uniques if each.columns]:
+        return replace(min(usable, key=preference), is_key=True)
+    raise RegistrationError("it has no primary key or UNIQUE index, so its rows cannot be identified across devices")
 
 
 def _check_names(table: AppTable) -> None:

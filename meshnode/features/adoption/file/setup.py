@@ -13,7 +13,15 @@ from typing import Any, Final
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.features.adoption.file import sql_text
-from meshnode.features.adoption.file.app_file import DELETED, INSERTED, NOTES, POSITION, WRITTEN, has_table
+from meshnode.features.adoption.file.app_file import (
+    DELETED,
+    INSERTED,
+    NOTES,
+    POSITION,
+    WRITTEN,
+    has_table,
+    schema_version,
+)
 from meshnode.features.adoption.file.tables import AppTable, table_number
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity
@@ -24,6 +32,8 @@ _OWN_TABLES: Final = {
     NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
     POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
+_FIRST_MARK: Final = 2**29
+_MARK_CHANGES: Final = 10_000  # schema changes after which a released file is no longer recognized
 
 Catalog = Mapping[tuple[str, Any], Any]
 
@@ -138,6 +148,24 @@ def uninstall(db: sqlite3.Connection) -> None:
                 " sql = 'CREATE TABLE meshnode_sequence (name, seq)' WHERE name = 'sqlite_sequence'"
             )
         db.execute("DROP TABLE meshnode_sequence")
+
+
+def new_mark(random: bytes) -> int:
+    """Return a schema cookie that no file reaches by changing its schema."""
+    return _FIRST_MARK + int.from_bytes(random, "big") % _FIRST_MARK
+
+
+def set_mark(db: sqlite3.Connection, mark: int) -> None:
+    """Make a released file recognizable without leaving anything in it. Needs the write lock.
+
+    SQLite adds one to the cookie at each schema change, and otherwise only compares it with the one that it last read.
+    """
+    db.execute(f"PRAGMA schema_version = {mark}")
+
+
+def has_mark(db: sqlite3.Connection, mark: int) -> bool:
+    """Return whether the file is the one that got this mark, or a copy of it."""
+    return mark > 0 and 0 <= schema_version(db) - mark < _MARK_CHANGES
 
 
 def journal_mode(db: sqlite3.Connection) -> str:

@@ -6,7 +6,7 @@ SQLite has already accepted every statement seen here, so a tokenizer that track
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(
@@ -76,6 +76,42 @@ def split_trigger(create_trigger: str) -> Trigger:
     body = tokens[begin + 1 : max(at for at, token in enumerate(tokens) if token.word == "END")]
     steps = [(_written_table(step), _text(create_trigger, step)) for step in _split(body, ";", 0)]
     return Trigger(_text(create_trigger, tokens[2 : begin + 1]), steps)
+
+
+def equated_columns(
+    sql: str, own_table: str, tables: Mapping[str, Collection[str]]
+) -> Iterator[tuple[tuple[str, str], tuple[str, str]]]:
+    """Yield the pairs of tables and columns that a trigger or view compares with `=` or `IN (SELECT`.
+
+    `own_table` is the one that OLD and NEW stand for, and `tables` has the columns of each. All names are folded.
+    """
+    tokens = _tokens(sql)
+    names = [token.name for token in tokens] + [""] * 4
+    sources = {
+        at + 1: names[at + 1]
+        for at, token in enumerate(tokens)
+        if token.word in ("FROM", "JOIN", "UPDATE", ",") and names[at + 1] in tables and names[at + 2] != "."
+    }
+    aliases = {names[at + (2 if names[at + 1] == "as" else 1)]: table for at, table in sources.items()}
+    aliases.update({"old": own_table, "new": own_table}, **{table: table for table in sources.values()})
+
+    def column_at(at: int, *, is_selected: bool = False) -> tuple[str, str] | None:
+        if names[at - 1] == ".":
+            candidates = [aliases.get(names[at - 2], "")]
+        elif is_selected:
+            candidates = [table for start, table in sources.items() if start > at][:1]
+        else:
+            candidates = [table for start, table in sources.items() if start < at][::-1]
+        return next(((table, names[at]) for table in candidates if names[at] in tables.get(table, ())), None)
+
+    for at, token in enumerate(tokens):
+        is_subquery = token.word == "IN" and names[at + 1 : at + 3] == ["(", "select"]
+        if token.word == "=" or is_subquery:
+            right = at + (3 if is_subquery else 2 if names[at + 1] == "=" else 1)
+            one = column_at(at - 1)
+            other = column_at(right + 2 * (names[right + 1] == "."), is_selected=is_subquery)
+            if one and other and one != other:
+                yield one, other
 
 
 def autoincrement_offset(create_table: str) -> int:

@@ -55,7 +55,7 @@ class Reference:
     columns: tuple[str, ...]
     parent: str
     target: Unique
-    on_delete: str
+    on_delete: str  # empty if the user has named the reference, and the schema does not declare it
     integers: tuple[bool, ...]  # whether the parent's column would turn '7' into 7
 
     @cached_property
@@ -89,6 +89,7 @@ class AppTable:
     checked: frozenset[str]  # the columns that a CHECK reads
     claimed: frozenset[str]  # the columns that a unique index reads
     needs_evaluation: bool  # only SQLite can tell whether a row is valid
+    has_nullable_key: bool  # the key is a UNIQUE index that allows nulls
     references: tuple[Reference, ...] = ()
 
     @cached_property

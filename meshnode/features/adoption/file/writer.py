@@ -26,8 +26,11 @@ class Edit(NamedTuple):
     table: AppTable
     before: Values | None
     after: Values | None
-    moves: bool = False  # delete and insert it, because its key changes or another row takes its unique value
+    moves: bool = False  # delete and insert it, because it is remapped or takes another row's unique value
     deleted: bool = False  # the row is gone from the store, and not merely hidden
+    successor: Values | None = None  # without `after`: the row that references to this one should lead to
+    is_remapped: bool = False  # sync has given it another key, which no application asked for
+    may_have_moved: bool = False  # it is gone, and whether it was deleted or got another key is unknown
 
 
 def limit_triggers(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
@@ -114,11 +117,11 @@ def _delete(db: sqlite3.Connection, edit: Edit) -> None:
 
 
 def _update(db: sqlite3.Connection, edit: Edit) -> None:
-    table, after = edit.table, edit.after or {}
-    names = differing(edit.before or {}, after, table.columns)
+    table, before, after = edit.table, edit.before or {}, edit.after or {}
+    names = differing(before, after, table.names)
     assignments = ", ".join(f"{quote(name)} = {placeholder(after.get(name))}" for name in names)
     sql = f"UPDATE {_override(table)}{table.quoted} SET {assignments} WHERE {table.key_condition}"  # noqa: S608
-    if not db.execute(sql, (*map(after.get, names), *table.key_of(after))).rowcount:
+    if not db.execute(sql, (*map(after.get, names), *table.key_of(before))).rowcount:
         _insert(db, edit)  # REPLACE removed it through its rowid, which fires no trigger
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,26 +16,29 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.schema_records import ColumnDefinition, FileTable, ForeignKey, TableDefinition, VersionChange
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.store.tables.definition import Column
 
 _NO_ACTION: Final = "NO ACTION"
 
 
 def announce_version(workspace: Workspace, change: VersionChange) -> None:
-    """Publish a migration, or a version that the members do not know yet."""
+    """Publish a migration, tables that came or went without one, or a version that the members do not know yet."""
     latest = workspace.mesh.versions.latest(workspace.context.site, workspace.file_no)
-    if change.migrated or latest is None or latest.version != version_of(change.version):
+    is_known = latest is not None and latest.version == version_of(change.version)
+    if change.migrated or change.created or change.dropped or not is_known:
         publish(workspace.context, workspace.tx, change)
 
 
-def announce_tables(workspace: Workspace, created: Collection[str]) -> None:
-    """Publish the definitions that have changed. `created` are the tables of `table add`, which the file only shows."""
+def announce_tables(workspace: Workspace, options: FileOptions) -> None:
+    """Publish the definitions that have changed."""
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
         if no not in workspace.tables:
             announce_removal(workspace.context, workspace.tx, no)
-        elif binding.name not in created:
-            publish(workspace.context, workspace.tx, _definition(workspace.file_no, workspace.tables[no], binding))
-        else:
+        elif binding.name not in options.created:
+            definition = _definition(workspace.file_no, workspace.tables[no], binding, options.references)
+            publish(workspace.context, workspace.tx, definition)
+        else:  # a table of `table add`, which the file only shows
             table = workspace.tables[no]
             key, others = ([_plain(each) for each in part] for part in (table.app.key, table.app.columns.values()))
             publish(workspace.context, workspace.tx, TableDefinition(table.schema, table.name, (*key,), (*others,)))
@@ -48,7 +51,7 @@ def announce_removal(context: Context, tx: Tx, table_no: int) -> None:
         publish(context, tx, replace(latest, removed=True))
 
 
-def _definition(file_no: int, table: BoundTable, binding: Binding) -> TableDefinition:
+def _definition(file_no: int, table: BoundTable, binding: Binding, answers: Mapping[str, str]) -> TableDefinition:
     app = table.app
     key = [*map(_plain, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
     others = [
@@ -71,6 +74,8 @@ def _definition(file_no: int, table: BoundTable, binding: Binding) -> TableDefin
             ForeignKey(each.columns, each.parent, each.parent_columns, each.on_delete or _NO_ACTION)
             for each in app.references
         ),
+        tuple((name, answers[f"{app.name}.{name}"]) for name in app.names if f"{app.name}.{name}" in answers),
+        marks_key_changes=True,
     )
     return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
 

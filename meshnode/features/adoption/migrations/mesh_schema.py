@@ -20,10 +20,13 @@ class MeshTable:
         self.by_site: dict[bytes, TableDefinition] = {}
         self.fillers: dict[str, dict[bytes, Any]] = {}  # by column and site
         self.rewritten_by: dict[str, set[Version]] = {}  # by column
+        self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self._versions = versions
 
     def add(self, site: bytes, definition: TableDefinition) -> None:
         self.by_site[site] = definition
+        if definition.file is not None and not definition.removed:
+            self.answers.update(definition.file.answers)
         for column in definition.columns:
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column.filler
@@ -49,6 +52,13 @@ class MeshTable:
         site = split_clock(rank)[2]
         file = self._file_of(site)
         return None if file is None else self._versions.period(site, file, hlc_of_rank(rank))
+
+    def created_with(self, rank: Rank) -> set[str]:
+        """Return the tables that an event's author created together with it, and still has."""
+        period = self.period(rank)
+        if period is None or hlc_of_rank(rank).physical > period.change.until_ms:
+            return set()
+        return self._versions.created_in(split_clock(rank)[2], period.change.file).intersection(period.change.created)
 
     def version_at(self, site: bytes) -> Version | None:
         """Return the present version of the file in which a member has the table, or None if it is unknown."""
@@ -78,6 +88,11 @@ class MeshSchema:
     def table(self, schema: str, name: str) -> MeshTable:
         """Return a table's definitions, of which there may be none."""
         return self.tables.get((schema, name)) or MeshTable(self.versions)
+
+    def table_names(self) -> set[str]:
+        """Return the names of the tables that the members' files are known to have."""
+        defined = (file.name for table in self.tables.values() for _, _, file in table.in_files())
+        return self.versions.created.union(defined)
 
     def renamed(self, schema: str) -> dict[str, str]:
         """Return the replicated names of the tables that some member's application has renamed, by their new names."""

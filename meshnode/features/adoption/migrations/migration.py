@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.file import app_file
+from meshnode.features.adoption.file import app_file, ledgers, schema
 from meshnode.features.adoption.migrations import announce, columns
 from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.session import Session
@@ -16,8 +16,10 @@ from meshnode.features.adoption.sync import base_rows, bindings
 from meshnode.features.adoption.sync.base_rows import Action
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.limits import NAME_BYTES
+from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import VersionChange
-from meshnode.store.tables.adopted_files import FileState
+from meshnode.store.tables.adopted_files import FileState, Queue
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
@@ -48,6 +50,8 @@ class Migration:
         known, version = session.state.version, session.file_version
         self.changes_version = known is not None and version is not None and Version.of(known) != Version.of(version)
         self._extended = [table for table in session.tables if session.bindings[table.no].added]
+        names = (name for name in schema.application_tables(db) if isinstance(name, str))
+        self._table_names = [name for name in names if 0 < len(name.encode()) <= NAME_BYTES]
         self.exact = self._is_exact()
 
     def study_new_columns(self) -> None:
@@ -80,10 +84,29 @@ class Migration:
         for table in session.tables if self.changes_version else self._extended:
             _date_early(workspace, table)
         migrated = self.changes_version or bool(self._extended)
-        until_ms, exact = max(workspace.now_ms, clock.physical + 1) if migrated else 0, self.exact and after == clock
-        announce.announce_version(workspace, VersionChange(session.file_no, version, after, migrated, until_ms, exact))
-        announce.announce_tables(workspace, session.options.created)
+        created, dropped = self._changed_tables(workspace, state)
+        until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
+        change = VersionChange(session.file_no, version, after, migrated, until_ms, self.exact and after == clock)
+        announce.announce_version(workspace, replace(change, created=created, dropped=dropped))
+        announce.announce_tables(workspace, session.options)
+        state.table_names = self._table_names
         state.version = version
+
+    def _changed_tables(self, workspace: Workspace, state: FileState) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return the new tables that the snapshot's writes may depend on, and the earlier such tables that are gone."""
+        session, options = self._session, self._session.options
+        if state.table_names is None:
+            return (), ()
+        announced = workspace.mesh.versions.created_in(workspace.context.site, session.file_no)
+        dropped = tuple(sorted(announced.intersection(state.table_names).difference(self._table_names)))
+        if self.changes_version or not (options.whole and options.check_versions):
+            return (), dropped
+        # Every member gets the record, even one that may not have this file's tables.
+        if options.table_class not in (None, TableClass.SHARED) or not workspace.has_queued(Queue.WRITTEN):
+            return (), dropped
+        known = {*state.table_names, *options.excluded, *options.created, *options.renamed}
+        new = (name for name in self._table_names if name not in known)
+        return tuple(name for name in new if not (ledgers.is_tool_table(name) or ledgers.is_scratch(name))), dropped
 
     def _study(self, table: BoundTable) -> None:
         session, binding = self._session, self._session.bindings[table.no]

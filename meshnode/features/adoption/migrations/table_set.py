@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
@@ -11,6 +10,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.delivery.policy import set_class
 from meshnode.features.adoption.file import app_file, ledgers, schema, setup
+from meshnode.features.adoption.file.missing_parents import missing_parents
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Values
@@ -26,7 +26,6 @@ from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
 
 NOT_ADOPTED: Final = "it is not adopted; `meshnode adopt` adds it"
-_SCRATCH: Final = re.compile("new__|_alembic_tmp_|_knex_temp_")  # the copies that tools make to rebuild a table
 
 
 def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) -> dict[str, str]:
@@ -34,15 +33,19 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     options = session.options
     names = {name for name in schema.application_tables(db) if isinstance(name, str)}
     local = {name: _reason(options, name) for name in sorted(names.difference(options.tables))}
-    unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not _SCRATCH.match(name)]
+    unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not ledgers.is_scratch(name)]
     new, unfit = schema.describe(db, unknown, {})
     renames = _find_renames(session, db, catalog, new, names)
+    added = [table for table in new if table.name not in renames.values()]
+    added = [table for table in added if options.whole and (options.nullable_keys or not table.has_nullable_key)]
+    while lacking := missing_parents(db, [table.name for table in added], unfit, options.references):
+        unfit.update({each.table: f"{each.text}, which stays local" for each in lacking})
+        added = [table for table in added if table.name not in unfit]
 
     def job(workspace: Workspace, state: FileState) -> dict[str, str]:
         file = session.read_file(workspace.tx)
         after, refused = _rename(workspace, file.options, renames), dict[str, str]()
         if after.whole:
-            added = [table for table in new if table.name not in renames.values()]
             after, refused = _adopt(workspace, state, after, added, names)
         if after != file.options:
             adopted_files.save(workspace.tx, file.path, after, state)

@@ -72,12 +72,16 @@ class Versions:
         self.by_id: dict[bytes, Version] = {}
         self.count = 0
         self._periods: dict[tuple[bytes, int], list[Period]] = {}
+        self._created: dict[tuple[bytes, int], set[str]] = {}
         for site, change in changes:
+            remaining = self.created_in(site, change.file).difference(change.dropped)
+            self._created[site, change.file] = remaining.union(change.created)
             version = version_of(change.version)
             if version is not None:
                 self.by_id[version.id] = version
             self._periods.setdefault((site, change.file), []).append(Period(version, change))
             self.count += 1
+        self.created = set[str]().union(*self._created.values())  # in any member's file
         # Alembic keeps only the latest revision, so its order is known only from the migrations that members ran.
         self._upgrades: list[tuple[Version, Version]] = []
         self._orders: dict[tuple[Version, Version], Order] = {}
@@ -85,6 +89,10 @@ class Versions:
         for (old, _), (new, change) in sorted(steps, key=lambda pair: pair[1].change.issued):
             if old and new and change.migrated and not (self._leads_to(old, new) or self._leads_to(new, old)):
                 self._upgrades.append((old, new))
+
+    def created_in(self, site: bytes, file: int) -> set[str]:
+        """Return the tables that a file has got without a change of version, and still has."""
+        return self._created.get((site, file), set())
 
     def period(self, site: bytes, file: int, hlc: Hlc) -> Period | None:
         """Return the period of an event, or None if its author has published none."""

@@ -49,6 +49,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     exact: bool = False  # only migrations have changed those columns
     postponed: list[str] = []  # those of them that an earlier migration changed, and the latest did not
     nulls: list[str] = []  # cells of a found row that the mesh left null, which the file may not have seen
+    new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one
 
 
 class Role(IntEnum):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync.content_waits import ContentWaits
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
@@ -19,6 +20,7 @@ from meshnode.store.tables.pending_rows import RowId
 BATCH_ROWS: Final = 2048  # the application cannot write during a checkout, so only a changeset may make one longer
 BATCH_BYTES: Final = 32 * MIB  # the same limit for large values, which a checkout holds in memory
 GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
+FIRST: Final = b"first"  # the changeset of the rows that must leave the file before any others enter it
 
 
 class Batch(NamedTuple):
@@ -29,12 +31,14 @@ class Batch(NamedTuple):
     delayed: bool  # other rows wait for the rest of a changeset
 
 
-def next_batch(workspace: Workspace) -> Batch:
+def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
     tx = workspace.tx
     seen: set[bytes] = set()
     # A changeset waits for content that is arriving. If that stalls, only the rows that need it stay as they are.
     delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), seen)
+    if FIRST in seen:
+        return Batch([], more=False, delayed=True)
     has_blobs, size = references.exist(tx), 0
     without_content = {
         (table_no, key)
@@ -42,12 +46,16 @@ def next_batch(workspace: Workspace) -> Batch:
         for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1)
     }
     rows: dict[RowId, None] = {}
-    more, waits = False, ContentWaits(workspace)
+    more, waits, without_table = False, ContentWaits(workspace, tables), set[RowId]()
     for row in pending_rows.of_file(tx, workspace.file_no):
-        if row not in delayed and row not in rows and not waits.delays(row):
+        if row not in delayed and row not in rows and row not in without_table and not waits.delays(row):
             if more := len(rows) >= BATCH_ROWS or size >= BATCH_BYTES:
                 break
-            taken = {each: None for each in _connected(workspace, [row], [], seen) if not waits.delays(each)}
+            together = _connected(workspace, [row], [], seen)
+            if tables.delays_changeset(together) and FIRST not in pending_rows.changesets_of(tx, row):
+                without_table.update(together)
+                continue
+            taken = {each: None for each in together if not waits.delays(each)}
             size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
             rows.update(taken)
     sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"

@@ -6,20 +6,20 @@ that the file holds afterwards shows which of the two versions it has.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from meshnode.engine.apply.local_writes import write_captured
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Reference, differing
+from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
+from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.batches import next_batch
-from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.edits import FileEdits
 from meshnode.features.adoption.sync.repairs import Repairs, parent_key
 from meshnode.features.adoption.sync.visibility import Visibility
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -50,12 +50,14 @@ class Plan:
     delayed: bool = False  # other rows wait for the rest of a changeset
     awaits_repair: bool = False
     unmigrated: set[int] = field(default_factory=set)  # tables with rows that wait until the file is migrated
-    collisions: list[tuple[BoundTable, int]] = field(default_factory=list)  # ids that two different rows have
+    awaited: set[str] = field(default_factory=set)  # the missing tables for which other rows wait
+    hidden: list[RowId] = field(default_factory=list)  # the rows that it hides, and that were not hidden before
+    provisional: set[RowId] = field(default_factory=set)  # hidden rows whose parents may be in a later batch
 
 
-def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
+def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits) -> Plan:
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
-    tx, batch = workspace.tx, next_batch(workspace)
+    tx, batch = workspace.tx, next_batch(workspace, tables)
     visibility = Visibility(workspace, rejected)
     repairs = Repairs(workspace, visibility.before)
     rows = list(
@@ -74,27 +76,38 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
         changes = repairs.take()
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)
-    result = Plan(
-        _edits(workspace, visibility.before, after), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed)
-    )
-    result.unmigrated = visibility.unmigrated
-    undo = [(edit.row, visibility.before[edit.row]) for edit in result.edits]
+    edits = FileEdits(workspace, visibility.before, after)
+    result = Plan(edits.all(), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed))
+    result.unmigrated, result.awaited = visibility.unmigrated, tables.awaited
+    undo = ((row, visibility.before[row]) for row in edits.rows)
     tx.executemany(
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
     )
+    _record_hidden(workspace, visibility, after, repairs.postponed, result)
+    return result
+
+
+def _record_hidden(
+    workspace: Workspace,
+    visibility: Visibility,
+    after: Mapping[RowId, BaseRow | None],
+    postponed: Collection[RowId],
+    result: Plan,
+) -> None:
+    """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan."""
+    tx = workspace.tx
     any_active = bool(after) and file_conflicts.any_active(tx)
     for row, base in after.items():
-        table, detail = workspace.tables[row[0]], None
+        before, detail = visibility.before[row], None
         if base is not None and (base.hidden or base.problem or base.outdated):
-            detail = describe(workspace, row, base, visibility.missing_parents(table, base))
-            if base.hidden is Hidden.SAME_ID:
-                result.collisions.append((table, base.values[table.key_names[0]]))
+            detail = describe(workspace, row, base, visibility.missing_parents(workspace.tables[row[0]], base))
+            if base.hidden is Hidden.ORPHAN and (before is None or before.hidden) and result.more:
+                result.provisional.add(row)
+            elif base.hidden and (before is None or before.hidden is not base.hidden):
+                result.hidden.append(row)
         if detail is not None or any_active:
             status = Status.RESOLVED if base is not None and base.hidden is Hidden.DUPLICATE else Status.OPEN
-            file_conflicts.set_problem(
-                tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in repairs.postponed
-            )
-    return result
+            file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)
 
 
 def confirm(tx: Tx, file_no: int) -> None:
@@ -135,24 +148,3 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
         other = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
     rank = other.newest(table.app.claimed) if value else other.state.tombstone or other.latest
     return Detail(base.hidden, first, Version(rank, value), text=_TEXTS[base.hidden], rival=base.rival)
-
-
-def _edits(
-    workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
-) -> list[Edit]:
-    place = {no: at for at, no in enumerate(workspace.tables)}
-    shown = {
-        row: [None if each is None or each.hidden else each for each in (before[row], after[row])] for row in after
-    }
-    held = Counter((row[0], claim) for row, (old, new) in shown.items() if old and new for claim in old.claims)
-    edits = []
-    for row in sorted(shown, key=lambda row: place[row[0]]):
-        table, (old, new) = workspace.tables[row[0]].app, shown[row]
-        if old is None or new is None:
-            if old or new:
-                views = (old.view if old else None, new.view if new else None)
-                edits.append(Edit(row, table, *views, deleted=after[row] is None))
-        elif changed := differing(old.view, new.view, table.names):
-            takes = any(held[row[0], claim] for claim in new.claims if claim not in old.claims)
-            edits.append(Edit(row, table, old.view, new.view, takes or changed[0] in table.key_names))
-    return edits

@@ -1,10 +1,11 @@
-"""Delay the changes that would break a foreign key to or from a row that waits for a large value.
+"""Delay the changes that would break a foreign key to or from a row that waits for a large value or a table.
 
 Otherwise the file would show the child with a null reference, or hide it, as if another device had deleted its parent.
 """
 
 from __future__ import annotations
 
+from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import Role
 from meshnode.features.adoption.sync.repairs import parent_key
@@ -16,8 +17,9 @@ from meshnode.store.tables.pending_rows import RowId
 class ContentWaits:
     """Finds the queued rows that stay as they are during one checkout."""
 
-    def __init__(self, workspace: Workspace) -> None:
+    def __init__(self, workspace: Workspace, tables: TableWaits) -> None:
         self._workspace = workspace
+        self._table_waits = tables
         self._known: dict[RowId, bool] = {}
         children = [table for table in workspace.tables.values() if table.app.references]
         parents = [workspace.parent_table(each) for table in children for each in table.app.references]
@@ -25,15 +27,17 @@ class ContentWaits:
         self._waiting = {(no, key) for no in self._tables for key in waiting_rows.keys(workspace.tx, no)}
 
     def delays(self, row: RowId) -> bool:
-        """Return whether a row's change depends on a waiting row, directly or through others."""
-        if not self._waiting or row[0] not in self._tables:
+        """Return whether a row waits for a table, or its change depends on a waiting row, even indirectly."""
+        if self._table_waits.delays(row):
+            return True
+        if not (self._waiting or self._table_waits.any_missing) or row[0] not in self._tables:
             return False
         reached_from: dict[RowId, RowId | None] = {row: None}
         todo = [] if row in self._known else [row]
         while todo:
             current = todo.pop()
             for other in self._prerequisites(current):
-                if other in self._waiting or self._known.get(other):
+                if other in self._waiting or self._known.get(other) or self._table_waits.delays(other):
                     self._mark_path(current, reached_from)
                     return True
                 if other not in reached_from and other not in self._known:

@@ -3,11 +3,13 @@
 This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
 cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as
 a conflict, unless a note proves a write that is not signed yet. Missing rows are not deletions.
+
+An unidentified file passes for a backup only if the mesh has had all its values. Otherwise the user is asked.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,16 +18,17 @@ from msgspec.structs import replace
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.errors import UsageError
+from meshnode.features.adoption import questions
 from meshnode.features.adoption.file.app_file import FileRow, Note
 from meshnode.features.adoption.file.tables import Unique, Values, differing, same_value
-from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync import base_rows, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capture import is_trackable, mesh_key, new_base
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
+from meshnode.model.formatting import KEY_CHARACTERS, value_text
 from meshnode.store.log import gaps, history_gaps, removed_ranges
 from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
@@ -33,10 +36,6 @@ from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
-
-
-class QuestionError(UsageError):
-    """The file cannot sync until the user has decided something."""
 
 
 @dataclass(slots=True)
@@ -51,18 +50,20 @@ class Matcher:
     """Matches the rows of one table, over several transactions.
 
     `synced_ms` is the time of the file's last checkout, and `captured` the number of the last note that was captured
-    before the base was discarded. `new_ids` returns unused ids, or raises QuestionError.
+    before the base was discarded. `new_ids` has unused ids, and `root_id` is one that means the same row on both sides.
     """
 
     def __init__(
-        self, table: BoundTable, state: FileState, synced_ms: int, captured: int, new_ids: Callable[[], Iterator[int]]
+        self, table: BoundTable, state: FileState, synced_ms: int, captured: int, new_ids: Iterator[int], root_id: Any
     ) -> None:
+        self.moved: set[Any] = set()  # the keys of the rows that get another
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
         self._captured = captured
         self._new_ids = new_ids
-        self._ids: Iterator[int] | None = None
+        self._root_id = root_id
+        self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
         self._doubts: dict[bytes, _Doubt] = {}
         self._indexes: list[Unique] = []
 
@@ -79,6 +80,8 @@ class Matcher:
     def finish(self, workspace: Workspace) -> None:
         """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
         tx, table = workspace.tx, self._table
+        if self._state.existing is Existing.UNIDENTIFIED and self.moved and not self._is_outdated:
+            raise self._question(min(self.moved), "differs from the mesh's row with that id")
         thinned = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
         thinned = thinned or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
         for key, events in whole_rows.histories(tx, table.no, list(self._doubts)):
@@ -124,7 +127,11 @@ class Matcher:
         stored = store_rows.load(workspace.tx, table, row[1])
         if note is not None and stored is not None and self._is_signed(workspace, row, note):
             note = None
-        if note is None and state.existing is Existing.RELEASED and stored is not None and stored.whole:
+        if stored is not None and state.existing is Existing.UNIDENTIFIED and (note is None or state.pristine):
+            self._require_known_values(workspace, row, own, stored)
+        if len(table.app.key) == 1 and differing(values, key, table.app.key_names):
+            self.moved.update(table.app.key_of(values))
+        if note is None and state.existing is Existing.EDITED and stored is not None and stored.whole:
             note = Note(state.modified_ms)
         unsigned = Unsigned(Action.FOUND, unproven=list(table.app.columns))
         if stored is not None:  # decided now, because this file's own columns are published before signing
@@ -142,6 +149,26 @@ class Matcher:
                 self._doubts[row[1]] = _Doubt(changed, note.written_ms)
         base_rows.replace(workspace.tx, row, base_rows.get(workspace.tx, row), base)
         workspace.enqueue(row, Queue.WRITTEN if note else Queue.FOUND, note.written_ms if note else state.modified_ms)
+
+    def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
+        """Raise QuestionError if the store's row would replace a value that it has never had."""
+        table = self._table
+        names = list(table.app.columns)
+        if stored.whole:  # a column that the mesh has never filled takes the file's value
+            filled = {*stored.state.columns, *workspace.provenance(table).left_null(stored.state, names)}
+            shown = {**table.checks.defaults, **stored.values}
+            names = differing(own, stored.values, differing(own, shown, [each for each in names if each in filled]))
+        names = [name for name in names if not limits.value_problem(own[name])]
+        events = whole_rows.history(workspace.tx, *row) if names else []
+        for name in names:
+            if not (_has_had(events, name, own[name]) or (not stored.whole and _is_unset(table, name, own[name]))):
+                key = ", ".join(map(value_text, table.app.key_of(own)))
+                raise self._question(key, f"has a value in column {name!r} that the mesh is not known to have had")
+        self._is_outdated |= bool(names)
+
+    def _question(self, key: object, finding: str) -> questions.QuestionError:
+        evidence = f"row {str(key)[:KEY_CHARACTERS]} of table {self._table.app.name!r} {finding}"
+        return questions.about_existing_rows(evidence, self._state.existing)
 
     def _deleted(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
         """Capture a delete, unless the row was written later. That is so if the delete was captured before."""
@@ -181,9 +208,8 @@ class Matcher:
         free = [key for key in keys if base_rows.get(workspace.tx, (table.no, table.encode_key(key))) is None]
         same = [(key, row) for key in free if (row := store_rows.load(workspace.tx, table, table.encode_key(key)))]
         for key, stored in same:
-            if self._is_equal(own, stored) or (
-                key[token_column] == hashed and (existing is not Existing.ASK or not stored.whole)
-            ):
+            began_equal = key[token_column] == hashed and (existing is not Existing.ASK or not stored.whole)
+            if began_equal or self._is_equal(own, stored) or (own[column] == self._root_id and stored.whole):
                 return key
         if existing is Existing.MERGE and (matched := self._by_unique_value(workspace, own)):
             return matched
@@ -191,17 +217,12 @@ class Matcher:
         if not keys:
             return {column: own[column], token_column: token}
         candidates = [key for key, _ in same if not self._is_other_row(key[token_column], inserted_ms)]
-        if not inserted_ms and (existing is Existing.ASK or (existing is Existing.REPLACED and candidates)):
-            raise QuestionError(
-                f"row {own[column]} of table {table.app.name!r} differs from the mesh's row with that id: run "
-                "`meshnode adopt` again with `--existing copy` if this file is an older copy of the same data, or with "
-                "`--existing merge` if it is an unrelated database"
-            )
+        if not inserted_ms and existing is Existing.ASK:
+            raise self._question(own[column], "differs from the mesh's row with that id")
         if candidates and existing not in (Existing.ASK, Existing.MERGE):
             born = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
             return self._most_alike(workspace, own, born or candidates)
-        self._ids = self._ids or self._new_ids()
-        return {column: next(self._ids), token_column: token}
+        return {column: next(self._new_ids), token_column: token}
 
     def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
         """Return the first of the rows with one id that has had the most of these values. It may be a deleted one."""
@@ -243,6 +264,10 @@ class Matcher:
 
 def _terms(unique: Unique) -> list[str]:
     return [f"{term} COLLATE {collation}" for term, collation in zip(unique.terms, unique.collations, strict=True)]
+
+
+def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
+    return value is None or same_value(value, table.checks.defaults.get(column))
 
 
 def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:

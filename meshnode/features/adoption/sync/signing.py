@@ -14,7 +14,7 @@ from meshnode.features.adoption.file.tables import Reference, Values, differing,
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations import doubts
 from meshnode.features.adoption.migrations.doubts import Doubt
-from meshnode.features.adoption.sync import base_rows, limits, references, store_rows, unmerged
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows, unmerged
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
@@ -85,6 +85,8 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
     outcome = _Outcome(base)
     if base is not None and base.unsigned is not None:
         outcome = _RowSigner(workspace, table, row, base, at_ms).decide(base.unsigned)
+        if not allowed and base.unsigned == Unsigned(Action.UPDATE):  # it only says which rows its references mean
+            outcome.changes.clear()
     if (outcome.changes or outcome.losers.doubts) and not allowed:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
@@ -104,6 +106,10 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
         file_conflicts.keep_value(
             tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
         )
+    if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
+        (delete, *of_duplicates), moved = outcome.changes, (row[0], base.unsigned.new_key)
+        writes = _settle(workspace, moved, at_ms, found, allowed)
+        return [*of_duplicates, *key_changes.mark(workspace, moved, delete, writes)]
     return outcome.changes
 
 

@@ -16,10 +16,11 @@ from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.sync import base_rows, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.repairs import carry_over
+from meshnode.features.adoption.sync.repairs import carry_over, parent_key
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.hlc import CLOCK_BYTES
+from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
 _MAX_CHANGES: Final = 200  # rows can outrank each other in a circle; after this many changes a row freezes and yields
@@ -201,6 +202,8 @@ class Visibility:
                 continue
             if (standing_in := self._standing_in(reference, base)) is not None:
                 found.mapped.update(zip(reference.columns, map(standing_in.get, reference.parent_columns), strict=True))
+            elif not reference.on_delete and self._was_always_dangling(reference, base):
+                continue
             elif (
                 reference.on_delete == "SET NULL"
                 and _is_nullable(table, reference)
@@ -210,6 +213,13 @@ class Visibility:
             else:
                 found.missing.append(reference)
         return found
+
+    def _was_always_dangling(self, reference: Reference, base: BaseRow) -> bool:
+        """Return whether a value never named a row. Its author cannot say so if it did not know of the reference."""
+        if references.decode(reference, base.own) is not None:
+            return False
+        key, table = parent_key(self._workspace, reference, base.own), self._workspace.parent_table(reference)
+        return key is None or row_states.get(self._tx, table.no, key) is None
 
     def _refers_to_itself(self, table: BoundTable, reference: Reference, base: BaseRow) -> bool:
         if reference.parent != table.app.name or not self._is_meant(reference, base, base):

@@ -51,7 +51,7 @@ class Workspace:
         self.tables = {table.no: table for table in tables}  # parents first
         self.now_ms = context.env.wall_ms()
         self.bindings = bindings
-        self._version = version
+        self.version = version
         self._by_name = {table.app.name: table for table in tables}
         self._provenances: dict[int, Provenance] = {}
         self._defaults: dict[int, Values] = {}
@@ -67,7 +67,7 @@ class Workspace:
                 mesh.table(table.schema, table.name),
                 mesh.versions.previous(self.context.site, self.file_no),
             )
-            self._provenances[table.no] = Provenance(mesh.versions, defined, self._version, previous)
+            self._provenances[table.no] = Provenance(mesh.versions, defined, self.version, previous)
         return self._provenances[table.no]
 
     def implied_defaults(self, table: BoundTable) -> Values:
@@ -117,6 +117,11 @@ class Workspace:
         for reference in table.app.references:
             own.update(self.translate(reference, self.shown_parent(reference, view)))
         return own
+
+    def has_queued(self, queue: Queue) -> bool:
+        """Return whether a queue has any of the file's rows."""
+        sql = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1"
+        return self.tx.execute(sql, (self.file_no, queue.value)).fetchone() is not None
 
     def requeue(self, queue: Queue) -> None:
         """Let the rows of a queue be signed with the next captured writes."""

@@ -1,0 +1,37 @@
+"""The copies of an application's file that are made before the node changes it."""
+
+from __future__ import annotations
+
+import sqlite3
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from meshnode.errors import StoreError
+from meshnode.features.adoption.file import app_file
+from meshnode.features.adoption.session import Host
+from meshnode.home.database_file import create_private
+from meshnode.store.sqlite.connection import copy_pages
+from meshnode.store.sqlite.database import BUSY_MS
+
+BACKUPS: Final = "before-adopt"  # the folder in the home
+
+
+def back_up(host: Host, path: Path, home: Path, now_ms: int) -> Path:
+    """Copy the file into a folder of the home that only this user can read, and return the copy's path."""
+    stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
+    folder = home / BACKUPS
+    copy = folder / f"{path.stem}-{stamp}{path.suffix}"
+    while copy.exists():
+        copy = copy.with_stem(copy.stem + "+")
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        create_private(copy)
+        with app_file.open_file(path, BUSY_MS / 1000) as db:
+            copy_pages(sqlite3, db, copy, None, lambda done, total: host.progress("copying", done, total))
+    except BaseException as error:
+        copy.unlink(missing_ok=True)
+        if isinstance(error, OSError):
+            raise StoreError(f"cannot back up {path} in {folder}: {error.strerror}") from error
+        raise
+    return copy

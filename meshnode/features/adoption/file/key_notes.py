@@ -1,0 +1,52 @@
+"""Read from a file's notes which rows have changed their key.
+
+Updating a key leaves two notes in a row, with one time: the old key was deleted, and the new one was written. That is
+proof if the new key was free. If it was not, the notes are those of an UPDATE OR REPLACE, but also of a DELETE that is
+followed at once by an UPDATE of another row.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any, NamedTuple, TypeAlias
+
+from meshnode.features.adoption.file.app_file import DELETED, INSERTED, WRITTEN
+from meshnode.features.adoption.file.tables import AppTable
+
+Key: TypeAlias = tuple[Any, ...]
+
+
+class KeyChange(NamedTuple):
+    """The row under `key` had the first of the `former` keys that existed before the notes."""
+
+    key: Key
+    former: list[Key]
+    was_taken: bool  # the notes show another row under the key; one from before them leaves no trace here
+
+
+def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[KeyChange]:
+    """Return the key changes that the notes after this one may show."""
+    any_pair = (
+        "SELECT 1 FROM meshnode_notes AS old JOIN meshnode_notes AS new ON new.seq = old.seq + 1"
+        " WHERE old.seq > ? AND (old.tbl, old.kind, new.tbl, new.kind, new.at) = (?, ?, old.tbl, ?, old.at) LIMIT 1"
+    )
+    if not db.execute(any_pair, (after, table.number, DELETED, WRITTEN)).fetchall():
+        return []
+    columns = ", ".join(f"k{at}" for at in range(len(table.key)))
+    notes = f"SELECT seq, at, kind, {columns} FROM meshnode_notes WHERE seq > ? AND tbl = ? ORDER BY seq"  # noqa: S608
+    keys_of: dict[Key, list[Key] | None] = {}  # the keys that each row may have had at the start; None once deleted
+    deleted: tuple[tuple[int, float] | None, list[Key]] = (None, [])  # the last delete, and its row's keys
+    taken: set[Key] = set()
+    for seq, at, kind, *values in db.execute(notes, (after, table.number)):
+        key = tuple(values)
+        if kind == DELETED:
+            deleted, keys_of[key] = ((seq, at), keys_of.get(key, [key]) or []), None
+        elif kind == INSERTED:
+            keys_of[key] = keys_of.get(key) or []  # REPLACE continues the row
+        else:
+            before = deleted[1] if deleted[0] == (seq - 1, at) else []
+            if before and keys_of.get(key) is not None:
+                taken.add(key)
+            keys_of[key] = [*(keys_of.get(key, [key]) or ()), *before]
+    changes = (KeyChange(key, [k for k in had or () if k != key], key in taken) for key, had in keys_of.items())
+    return [each for each in changes if each.former]

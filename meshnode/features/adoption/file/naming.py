@@ -1,0 +1,77 @@
+"""What the names of tables and columns suggest about references between them."""
+
+from __future__ import annotations
+
+import re
+from enum import IntEnum
+from typing import Final
+
+from meshnode.features.adoption.file.sql_text import fold
+
+_ID_WORDS: Final = frozenset(("id", "guid", "uuid", "uid", "key", "ref", "fk"))
+_NUMBER_WORDS: Final = frozenset(("no", "nr", "num", "number", "code"))
+_ROLE_WORDS: Final = frozenset(
+    ("parent", "owner", "author", "creator", "assignee", "user", "sender", "recipient", "source", "target", "by")
+)
+_NOT_IDS: Final = frozenset(("paid", "valid", "invalid", "void", "grid", "solid", "uuid", "guid", "uid"))
+_IRREGULAR: Final = {"people": "person", "children": "child"}
+
+
+class Match(IntEnum):
+    """How clearly a column is named after a table."""
+
+    NONE = 0
+    LAST_WORD = 1  # `root_account` and `accounts`
+    MODEL = 2  # `product_id` and `shop_product`
+    WHOLE = 3  # `album`, `album_id` or `album_no`, and `albums`
+
+
+class TableName:
+    """The forms in which a column's name may contain a table's."""
+
+    def __init__(self, name: str) -> None:
+        self.words = split_words(name)
+        self.stems = singulars("".join(self.words))
+        self.model_stems = singulars(self.words[-1])
+
+
+class ColumnName:
+    """A column's name, taken apart."""
+
+    def __init__(self, name: str) -> None:
+        words = split_words(name)
+        letters, last = "".join(words), words[-1]
+        ends_in_id = last.endswith("id") and last not in _NOT_IDS
+        self.is_id = ends_in_id or (len(words) > 1 and not _ID_WORDS.isdisjoint((words[0], last)))
+        self.is_role = self.is_id or last in _ROLE_WORDS  # it says that it holds ids, if not whose
+        self.is_plural = last.endswith("s") or last in _IRREGULAR
+        self._initial = letters[0] if ends_in_id and len(letters) in range(3, 6) else None
+        subject = [word for word in words if word not in _ID_WORDS] or words
+        self._subjects = {letters, letters.removesuffix("id"), "".join(subject)}
+        self._counted = "".join(words[:-1]) if last in _NUMBER_WORDS else None
+        self._last = subject[-1].removesuffix("id") if len(subject) > 1 and not self.is_plural else None
+
+    def match(self, table: TableName, *, is_own: bool = False) -> Match:
+        """Compare the name with a table's. `is_own` says that the column belongs to that table."""
+        if is_own and "parent" in self._subjects:
+            return Match.WHOLE
+        if not self._subjects.isdisjoint(table.stems) or self._counted in table.stems:
+            return Match.NONE if is_own else Match.WHOLE  # `tags.tag` is the tag itself
+        if not self._subjects.isdisjoint(table.model_stems):
+            return Match.NONE if is_own else Match.MODEL
+        return Match.LAST_WORD if self._last in table.stems or self._last in table.model_stems else Match.NONE
+
+    def abbreviates(self, table: TableName) -> bool:
+        """Return whether the name is the table's initial and `id`, as `fid` is for `folder`."""
+        return self._initial == table.words[0][:1]
+
+
+def split_words(name: str) -> list[str]:
+    """Split a name at underscores and capitals, and fold it."""
+    return [fold(word) for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[^\W_A-Z]+", name)] or [name or "_"]
+
+
+def singulars(word: str) -> set[str]:
+    """Return a word with the forms that it may have in the singular."""
+    regular = (word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word))
+    return {word, _IRREGULAR.get(word, word), *regular} - {""}

@@ -1,0 +1,295 @@
+"""Find the columns that may refer to another table although no foreign key says so.
+
+Everything here is a guess, so it only ever leads to a question. The clues, strongest first:
+
+    trigger   a trigger or view compares the column with the table's key
+    name      the column is named after the table: `album`, `album_id`, `parent_album`
+    role      its name says that it holds ids, but not whose: `entity_id`, `mid`, `owner`
+    values    its values are keys of the table
+
+A column with one of the first two is not tried against other tables. Small integers are keys of almost every table,
+so by themselves they count only in bulk or under an index, and never make a likely answer.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from meshnode.features.adoption.file import sql_text
+from meshnode.features.adoption.file.naming import ColumnName, Match, TableName
+from meshnode.features.adoption.file.schema import application_tables
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.store.tables.affinity import Affinity, affinity_of
+from meshnode.store.tables.definition import quote
+
+ValueSets: TypeAlias = Mapping[str, Collection[Any]]
+"""Values by table, or by `table.column`."""
+
+_SAMPLE_ROWS: Final = 512
+_SAMPLE_VALUES: Final = 32  # of one column
+_KEY_LENGTH: Final = 512  # a longer value is not sampled
+_PARAMETERS: Final = 10_000
+_SMALL: Final = 2**20  # an integer below this may equal a key by chance
+_BULK: Final = 3  # this many different small integers are a clue
+_NO_ROW: Final = frozenset((0, -1, "", b""))  # what applications write instead of null
+_NEVER_A_KEY: Final = re.compile("bool|date|time|real|floa|doub")
+
+
+class Suspect(NamedTuple):
+    """A column that may be a reference."""
+
+    table: str
+    column: str
+    parents: tuple[str, ...]  # the tables that it may refer to, likeliest first
+    likely: str  # the first of them, or empty if it is more likely no reference
+    evidence: str
+
+    @property
+    def name(self) -> str:
+        return f"{self.table}.{self.column}"
+
+
+@dataclass(eq=False)
+class _Table:
+    """Any ordinary table, whether it can sync or not."""
+
+    name: str
+    naming: TableName
+    types: dict[str, str]  # the folded type of each column
+    key: str | None  # the one column that a reference would name
+    is_primary: bool  # that column is the primary key
+    declared: set[str]  # the folded columns of its foreign keys
+    indexed: set[str]
+    sample: dict[str, set[Any]] = field(default_factory=dict)
+    is_complete: bool = False  # the sample has every row
+
+
+class _Column(NamedTuple):
+    table: _Table
+    name: str
+    naming: ColumnName
+    values: set[Any]
+
+
+class _Clue(NamedTuple):
+    """Why a column may refer to one table."""
+
+    score: tuple[float, ...]
+    evidence: list[str]
+    is_likely: bool
+    is_plausible: bool = True  # otherwise it matters only if the column holds the very key that is at stake
+
+
+class Suspects:
+    """Searches one snapshot of a file. `answers` has the columns that the user has decided about.
+
+    `incoming` has values that columns are about to get, and `hidden` the keys of rows that the file may not show.
+    """
+
+    def __init__(
+        self,
+        db: sqlite3.Connection,
+        answers: Collection[str],
+        incoming: ValueSets | None = None,
+        hidden: ValueSets | None = None,
+    ) -> None:
+        self._db, self._answers = db, answers
+        self._incoming, self._hidden = incoming or {}, hidden or {}
+
+    @property
+    def plausible(self) -> list[Suspect]:
+        """The suspects that are worth a question."""
+        return [each for each, is_plausible in self._found if is_plausible]
+
+    def referring_to(self, keys: ValueSets) -> list[Suspect]:
+        """Return the suspects that hold one of these keys of a table that they may refer to."""
+        return [
+            each
+            for each, _ in self._found
+            if any(self._holds(each, keys[parent]) for parent in each.parents if parent in keys)
+        ]
+
+    @cached_property
+    def _tables(self) -> dict[str, _Table]:
+        return {name: _read_table(self._db, name) for name in application_tables(self._db) if isinstance(name, str)}
+
+    @cached_property
+    def _found(self) -> list[tuple[Suspect, bool]]:
+        found = []
+        for column in self._undeclared_columns():
+            clues = self._direct_clues(column)
+            if not any(each.is_likely for each in clues.values()):  # the name may be a coincidence
+                clues.update(self._value_clues(column))
+            if clues:
+                found.append(_best(column, clues))
+        return found
+
+    def _undeclared_columns(self) -> Iterator[_Column]:
+        for table in self._tables.values():
+            for column, declared_type in table.types.items():
+                name = f"{table.name}.{column}"
+                if fold(column) in table.declared or name in self._answers or _NEVER_A_KEY.search(declared_type):
+                    continue
+                seen = {*table.sample.get(column, ()), *islice(self._incoming.get(name, ()), _SAMPLE_ROWS)}
+                values = sorted((each for each in seen - _NO_ROW if type(each) in (int, str, bytes)), key=repr)
+                yield _Column(table, column, ColumnName(column), set(values[:_SAMPLE_VALUES]))
+
+    def _direct_clues(self, column: _Column) -> dict[str, _Clue]:
+        """Return the clues from triggers and names, by table."""
+        table, naming, values, clues = column.table, column.naming, column.values, {}
+        is_primary = table.is_primary and column.name == table.key
+        if is_primary and (naming.abbreviates(table.naming) or naming.match(table.naming)):
+            return {}
+        compared = self._comparisons.get((table.name, fold(column.name)), {})
+        for name, parent in self._tables.items():
+            match = naming.match(parent.naming, is_own=parent is table)
+            if is_primary and match is not Match.WHOLE:  # a key refers to another only in a one-to-one relation
+                continue
+            if not (name in compared or (match and (parent.key or naming.is_id))):
+                continue
+            keys = self._keys_among(parent, {*map(_as_integer, values), *values})
+            is_clear = name in compared or naming.is_id or (match is Match.WHOLE and not naming.is_plural)
+            holds = bool(keys) if values and parent.key else is_clear and _is_comparable(column, parent)
+            evidence = [compared.get(name, ""), "its name" * bool(match), _count(keys, values, parent)]
+            clues[name] = _Clue((holds, name in compared, match, len(keys)), evidence, holds, holds)
+        return clues
+
+    def _value_clues(self, column: _Column) -> dict[str, _Clue]:
+        """Return the clues for a column whose name points to no table, by table."""
+        table = column.table
+        if table.is_primary and column.name == table.key:
+            return {}
+        parents = (each for each in self._tables.values() if each.key and (each, each.key) != (table, column.name))
+        judge = self._role_clue if column.naming.is_role else self._value_clue
+        return {each.name: clue for each in parents if (clue := judge(column, each))}
+
+    def _role_clue(self, column: _Column, parent: _Table) -> _Clue | None:
+        values, is_short = column.values, column.naming.abbreviates(parent.naming)
+        keys = self._keys_among(parent, {*map(_as_integer, values), *values})
+        if not (keys or _is_comparable(column, parent)):
+            return None
+        if values:
+            is_likely = 2 * len(keys) >= len(values) or any(map(_is_rare, keys))
+        else:
+            is_likely = is_short and "int" in column.table.types[column.name]
+        is_related = parent is not column.table and not parent.naming.stems.isdisjoint(column.table.naming.words)
+        score = (is_likely, len(keys), is_short, is_related, parent is not column.table)
+        return _Clue(score, ["its name", _count(keys, values, parent)], is_likely, is_likely or bool(keys))
+
+    def _value_clue(self, column: _Column, parent: _Table) -> _Clue | None:
+        table, values = column.table, column.values
+        keys = self._keys_among(parent, values)
+        evidence = [_count(keys, values, parent)]
+        if any(map(_is_rare, keys)) and 2 * len(keys) >= len(values):
+            is_likely = len(keys) > 1 or int not in map(type, keys)  # one time may equal an id that is a time
+            return _Clue((is_likely, len(keys)), evidence, is_likely)
+        in_bulk = len(keys) == len(values) >= (1 if column.name in table.indexed else _BULK)
+        if in_bulk and parent is not table and not table.declared:
+            return _Clue((False, len(keys)), [*evidence, "as small numbers often are"], is_likely=False)
+        return None
+
+    @cached_property
+    def _comparisons(self) -> dict[tuple[str, str], dict[str, str]]:
+        """For a table and a folded column, the trigger or view that compares it with each table's key."""
+        tables = {fold(name): each for name, each in self._tables.items()}
+        columns = {name: set(map(fold, each.types)) for name, each in tables.items()}
+        keys = {(name, fold(each.key)) for name, each in tables.items() if each.key and each.is_primary}
+        found: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
+        sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE type IN ('trigger', 'view') ORDER BY 1, 2"
+        for kind, name, own_table, text in self._db.execute(sql).fetchall():
+            is_readable = all(isinstance(each, str) for each in (name, own_table, text))
+            for pair in sql_text.equated_columns(text, fold(own_table), columns) if is_readable else ():
+                for child, parent in (pair, pair[::-1]):
+                    if parent in keys and child not in keys:
+                        found[tables[child[0]].name, child[1]].setdefault(tables[parent[0]].name, f"{kind} {name}")
+        return found
+
+    def _keys_among(self, parent: _Table, values: set[Any]) -> set[Any]:
+        """Return the values that are keys of a table."""
+        if parent.key is None or not values:
+            return set()
+        found = values & parent.sample.get(parent.key, set())
+        found |= {each for each in values if each in self._hidden.get(parent.name, ())}
+        if not parent.is_complete:
+            found |= values.intersection(_present(self._db, parent.name, parent.key, values - found))
+        return found
+
+    def _holds(self, suspect: Suspect, keys: Collection[Any]) -> bool:
+        if any(each in keys or _as_integer(each) in keys for each in self._incoming.get(suspect.name, ())):
+            return True
+        return next(_present(self._db, suspect.table, suspect.column, keys), None) is not None
+
+
+def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
+    """Return a column as a suspect, and whether it is plausible."""
+    parents = sorted(clues, key=lambda name: (clues[name].is_plausible, clues[name].score), reverse=True)
+    best = clues[parents[0]]
+    tied = [name for name in parents[1:] if clues[name].score == best.score]
+    evidence = filter(None, [*best.evidence, f"it fits {' and '.join(tied[:3])} as well" * bool(tied)])
+    likely = parents[0] if best.is_likely else ""
+    return Suspect(column.table.name, column.name, (*parents,), likely, ", ".join(evidence)), best.is_plausible
+
+
+def _count(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
+    return f"{len(keys)} of {len(values)} values are keys of {parent.name}" if values and parent.key else ""
+
+
+def _is_rare(value: Any) -> bool:
+    return type(value) is not int or abs(value) >= _SMALL
+
+
+def _as_integer(value: Any) -> Any:
+    return int(value) if type(value) is str and re.fullmatch("[0-9]{1,18}", value) else value
+
+
+def _is_comparable(column: _Column, parent: _Table) -> bool:
+    """Return whether the declared types allow a column to hold a table's keys."""
+    types = (column.table.types[column.name], parent.types.get(parent.key or "", ""))
+    return len({affinity_of(each, strict=False) for each in types if each} - {Affinity.NUMERIC}) <= 1
+
+
+def _present(db: sqlite3.Connection, table: str, column: str, values: Collection[Any]) -> Iterator[Any]:
+    """Yield those of the values that a column holds."""
+    remaining, name = iter(values), f"{quote(column)} COLLATE BINARY"
+    with suppress(sqlite3.OperationalError):  # even reading the table needs the application's own collation
+        while page := list(islice(remaining, _PARAMETERS)):
+            sql = f"SELECT DISTINCT {name} FROM main.{quote(table)} WHERE {name} IN ({', '.join('?' * len(page))})"  # noqa: S608
+            yield from (value for (value,) in db.execute(sql, page).fetchall())
+
+
+def _read_table(db: sqlite3.Connection, name: str) -> _Table:
+    rows = db.execute("SELECT name, type, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
+    types = {column: fold(str(declared)) for column, declared, _ in rows if isinstance(column, str)}
+    primary = [column for column, _, in_key in rows if in_key and column in types]
+    indexes = db.execute(
+        "SELECT c.name, \"unique\" AND count(*) OVER (PARTITION BY i.name) = 1 FROM pragma_index_list(?, 'main') AS i,"
+        " pragma_index_info(i.name, 'main') AS c ORDER BY i.name",
+        (name,),
+    ).fetchall()
+    indexed = {*primary, *(column for column, _ in indexes)}
+    unique = [column for column, is_alone in indexes if is_alone and column in types]
+    keys = primary or [*unique, *(column for column in types if fold(column) == "id" and column not in indexed)][:1]
+    declared = db.execute("SELECT \"from\" FROM pragma_foreign_key_list(?, 'main')", (name,)).fetchall()
+    table = _Table(
+        name=name,
+        naming=TableName(name),
+        types=types,
+        key=keys[0] if len(keys) == 1 else None,
+        is_primary=bool(primary),
+        declared={fold(str(column)) for (column,) in declared},
+        indexed=indexed,
+    )
+    short = ", ".join(f"CASE WHEN length({quote(each)}) <= {_KEY_LENGTH} THEN {quote(each)} END" for each in types)
+    with suppress(sqlite3.OperationalError):  # as in `_present`
+        sample = db.execute(f"SELECT {short} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}").fetchall()  # noqa: S608
+        table.sample = {column: {row[at] for row in sample} for at, column in enumerate(types)}
+        table.is_complete = len(sample) < _SAMPLE_ROWS
+    return table

@@ -1,0 +1,123 @@
+"""Keep rows out of a file that lacks a table which they depend on.
+
+Some applications create tables as they run, with no change of version: a user-defined field is a row in a list of
+fields, and a table of its own. A file that got only the row would look damaged, and the application might delete the
+row on every device.
+
+The author's version changes say which tables were created together with which events, and those changesets wait. That
+does not cover tables from before adoption or from an earlier release, so a row that names a missing table waits too.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+from meshnode.features.adoption.file.naming import TableName
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import differing
+from meshnode.features.adoption.migrations.versions import Order
+from meshnode.features.adoption.questions import flags
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables.adopted_files import FileOptions
+from meshnode.store.tables.pending_rows import RowId
+
+
+def waiting_text(tables: Collection[str]) -> str:
+    """Say why rows wait, and how to end that."""
+    names, is_one = ", ".join(map(repr, sorted(tables))), len(tables) == 1
+    return (
+        f"some rows wait until this file has the {'table' if is_one else 'tables'} {names}, which the application "
+        f"created on another device: replace this file with a copy of that one, or create {'it' if is_one else 'them'} "
+        f"in the same way. To get the rows anyway, run `meshnode adopt` again with {flags('--local', sorted(tables))}"
+    )
+
+
+class TableWaits:
+    """Finds the queued rows that wait for a table during one checkout. `present` has the file's folded names."""
+
+    def __init__(self, workspace: Workspace, options: FileOptions, present: Collection[str]) -> None:
+        self.awaited: set[str] = set()  # the tables for which some row was found to wait
+        self._workspace = workspace
+        self._created: set[str] = set()
+        self._defined: set[str] = set()
+        self._identifiers: dict[int, dict[str, str]] = {}
+        if options.check_versions:
+            lacking = (name for name in workspace.mesh.versions.created if fold(name) not in present)
+            self._created = set(lacking).difference(options.excluded)
+            self._defined = set(self._tables_elsewhere(options.schema, present)).difference(options.excluded)
+
+    @property
+    def any_missing(self) -> bool:
+        return bool(self._created or self._defined)
+
+    def delays_changeset(self, rows: Iterable[RowId]) -> bool:
+        """Return whether one of these rows was written together with a table that the file lacks."""
+        for table, stored in filter(None, map(self._changed, rows) if self._created else ()):
+            defined, state = self._workspace.mesh.table(table.schema, table.name), stored.state
+            ranks = filter(None, (state.tombstone, state.upsert, *state.columns.values()))
+            if self._await(name for rank in ranks for name in defined.created_with(rank) if name in self._created):
+                return True
+        return False
+
+    def delays(self, row: RowId) -> bool:
+        """Return whether a row was written together with a table that the file lacks, or names one."""
+        return self.any_missing and (self.delays_changeset([row]) or self._names_table(row))
+
+    def _names_table(self, row: RowId) -> bool:
+        changed = self._changed(row)
+        if changed is None or not changed[1].whole:
+            return False
+        table, stored = changed
+        identifiers, values = self._identifiers_in(table), stored.values
+        texts = (value for value in map(values.get, table.app.columns) if isinstance(value, str))
+        words = (fold(str(each)) for each in (*table.app.key_of(values), *texts))
+        return self._await(identifiers[word] for word in words if word in identifiers)
+
+    def _await(self, tables: Iterable[str]) -> bool:
+        found = set(tables)
+        self.awaited |= found
+        return bool(found)
+
+    def _changed(self, row: RowId) -> tuple[BoundTable, StoreRow] | None:
+        """Return a row's table and the store's version, unless the file has that already."""
+        tx, table = self._workspace.tx, self._workspace.tables.get(row[0])
+        stored = None if table is None else store_rows.load(tx, table, row[1])
+        if table is None or stored is None:
+            return None
+        base = base_rows.get(tx, row)
+        if base is None:
+            return (table, stored) if stored.state.exists else None
+        is_same = stored.state.exists and not differing(base.values, stored.values, table.app.columns)
+        return None if is_same else (table, stored)
+
+    def _identifiers_in(self, table: BoundTable) -> dict[str, str]:
+        """Return the missing table that each value would name here: in `fields`, 7 names `field_7`."""
+        if table.no not in self._identifiers:
+            stems = "|".join(map(re.escape, sorted(TableName(table.app.name).model_stems, key=len, reverse=True)))
+            found = self._identifiers[table.no] = {}
+            for name in sorted(self._created | self._defined, key=len, reverse=True):
+                found[fold(name)] = name
+                if rest := re.search(rf"(?:^|_)(?:{stems})(?:_|(?=[0-9]))(.+)", fold(name)):
+                    found.update(dict.fromkeys((rest[1], rest[1].partition("_")[0], rest[1].rpartition("_")[2]), name))
+        return self._identifiers[table.no]
+
+    def _tables_elsewhere(self, schema: str, present: Collection[str]) -> Iterable[str]:
+        """Yield the tables that this file has never had, and that the same file has on a device with its version."""
+        workspace, context = self._workspace, self._workspace.context
+        for (its_schema, name), defined in workspace.mesh.tables.items():
+            for site, _, file in defined.in_files() if its_schema == schema else ():
+                if site == context.site or fold(file.name) in present:
+                    continue
+                order = workspace.mesh.versions.compare(defined.version_at(site), workspace.version)
+                is_bound = context.tables.entry(workspace.tx, schema, name).no in context.adopted
+                if order in (Order.SAME, Order.UNKNOWN) and not is_bound and self._is_same_file(site, file.file):
+                    yield file.name
+
+    def _is_same_file(self, site: bytes, file_no: int) -> bool:
+        mesh = self._workspace.mesh
+        shared = (mesh.table(table.schema, table.name) for table in self._workspace.tables.values())
+        return any((other, file.file) == (site, file_no) for each in shared for other, _, file in each.in_files())

@@ -1,0 +1,70 @@
+"""The questions that pause an adopted file, each with the flags that answer it."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Sequence
+
+from meshnode.errors import UsageError
+from meshnode.features.adoption.file.undeclared import Suspect
+from meshnode.store.tables.adopted_files import Existing, Question
+
+
+class QuestionError(UsageError):
+    """The file cannot sync until the user has decided something."""
+
+    def __init__(self, text: str, question: Question, suspects: Sequence[Suspect] = ()) -> None:
+        super().__init__(text)
+        self.question = question
+        self.suspects = suspects
+
+
+def about_existing_rows(evidence: str, existing: Existing) -> QuestionError:
+    """Ask what a file's rows are to the mesh's."""
+    answers = [
+        "`--existing replace` if the file is new and should get the mesh's rows",
+        "`--existing copy` if it is an older copy of the same data",
+        "`--existing merge` if it was used separately",
+    ]
+    if existing is Existing.UNIDENTIFIED:
+        evidence = f"this may not be the file that synced before, and {evidence}"
+        answers.insert(0, "`--existing edited` if it is that file with later changes")
+    text = f"{evidence}: run `meshnode adopt` again with {', '.join(answers[:-1])}, or {answers[-1]}"
+    return QuestionError(text, Question.EXISTING)
+
+
+def about_second_root(table: str) -> QuestionError:
+    """Ask what to do about a merge that would give every file two root rows."""
+    text = (
+        f"the file and the mesh each have one root row in table {table!r}, and merging would give every device both, "
+        "which the application may not be able to open: run `meshnode adopt` again with `--existing replace` to take "
+        f"the mesh's rows and keep this file's only as a backup, or with {flags('--local', [table])} if each device "
+        "can have its own. If the table may have several such rows, add or change one and run `meshnode adopt` again"
+    )
+    return QuestionError(text, Question.ROOT)
+
+
+def about_references(table: str, suspects: Sequence[Suspect]) -> QuestionError:
+    """Ask about every undeclared reference of a file at once, because a row of `table` is about to lose its key."""
+    likely = flags("--reference", (f"{each.name}={each.likely}" for each in suspects))
+    evidence = "; ".join(f"{each.name}: {each.evidence}" for each in suspects)
+    text = (
+        f"a row of table {table!r} must be hidden, merged or renumbered, and columns without a foreign key may refer "
+        "to it: run `meshnode adopt` again and name the table that each refers to, or nothing if it is no reference. "
+        f"The likely answer is {likely}. The evidence is {evidence}"
+    )
+    return QuestionError(text, Question.REFERENCES, suspects)
+
+
+def about_missing_rows(table: str, missing: int, total: int) -> QuestionError:
+    """Ask whether a rebuild was meant to leave out most of a table."""
+    text = (
+        f"table {table!r} was rebuilt without {missing} of its {total} rows: run `meshnode adopt` again with "
+        "`--missing delete` to delete them on every device, or with `--missing restore` to put them back"
+    )
+    return QuestionError(text, Question.MISSING)
+
+
+def flags(flag: str, values: Iterable[str]) -> str:
+    """Format a repeated flag so that it can be pasted into a shell."""
+    return f"`{' '.join(f'{flag} {shlex.quote(value)}' for value in values)}`"

@@ -1,0 +1,145 @@
+"""Notice that a file and the mesh's database were created separately, before the file's rows are signed.
+
+An application gives each new database some rows of its own, such as a root folder or the record of the book itself.
+Their keys are often random, so they would not clash with the mesh's, and every device would get both sets.
+
+A table's *top rows* are all of its rows, or in a tree those without a parent. Two rows are *twins* if they differ only
+in generated values, which are ids and times.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from meshnode.features.adoption import questions
+from meshnode.features.adoption.file.naming import ColumnName, Match, TableName
+from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.adoption.file.undeclared import Suspects
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync import limits
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables import row_states, token_keys
+from meshnode.store.tables.adopted_files import Existing
+from meshnode.store.tables.definition import quote
+
+_MOST_ROWS: Final = 64  # a table with more top rows has not just been created
+_COMPARED_LENGTH: Final = 1024  # a longer value is compared by its length
+_LARGE: Final = 10**9  # a time in seconds, or a random number
+_RANDOM_BYTES: Final = 8
+_GENERATED: Final = re.compile(r"[0-9a-fA-F{}-]{8,}|(?=.*[0-9])[\w-]{16,}|\d{4}-\d\d-\d\d[ T]\d\d:.*")
+
+
+class RootRows:
+    """Compares the top rows of one snapshot with the store's."""
+
+    def __init__(self, session: Session, db: sqlite3.Connection, suspects: Suspects) -> None:
+        self._session = session
+        self._db = db
+        self._suspects = suspects
+
+    def check(self, tables: Iterable[BoundTable]) -> dict[int, Any]:
+        """Raise QuestionError if signing these tables may give the mesh a second root.
+
+        Returns the id of the root row that both sides have, by table. A merge must not renumber it.
+        """
+        existing, shared = self._session.state.existing, {}
+        for table in tables if existing in (Existing.ASK, Existing.UNIDENTIFIED, Existing.MERGE) else ():
+            app, (ours, theirs) = table.app, self._top_rows(table)
+            if not (ours and theirs):
+                continue
+            is_single = len(ours) == len(theirs) == 1
+            are_twins = {_content(app, row) for row in ours} <= {_content(app, row) for row in theirs}
+            keys = [row[app.key_names[0]] for row in ours]
+            if is_single and are_twins and app.key_of(ours[0]) == app.key_of(theirs[0]):
+                if existing is Existing.MERGE and not self._parents(app):
+                    shared[table.no] = keys[0]
+            elif not (_share_unique_value(app, ours, theirs) or self._knows_any(table, keys)):
+                are_seeds = are_twins and all(map(_is_generated, keys))
+                if existing is not Existing.MERGE:
+                    self._ask(app, keys, is_single=is_single, are_seeds=are_seeds)
+                elif is_single and are_seeds and len(self._parents(app)) <= 1:  # with more, it links two rows
+                    raise questions.about_second_root(app.name)
+        return shared
+
+    def _ask(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
+        if is_single and (_is_generated(keys[0]) or self._has_children(table)):
+            found = f"each have one root row in table {table.name!r}"
+        elif are_seeds and not self._parents(table):
+            found = f"have the same rows in table {table.name!r}"
+        else:
+            return
+        evidence = f"the file and the mesh {found}, under different keys, as if they were created separately"
+        raise questions.about_existing_rows(evidence, self._session.state.existing)
+
+    def _top_rows(self, table: BoundTable) -> tuple[list[Values], list[Values]]:
+        """Return the top rows of the file and of the store. A side that has too many gives none."""
+        app = table.app
+        if len(app.key) > 1:
+            return [], []
+        key, values = quote(app.key_names[0]), ", ".join(map(_shortened, app.names))
+        has_no_parent = (f"({name} IS NULL OR {name} IN (0, -1, '', {key}))" for name in map(quote, _tree_columns(app)))
+        where = " AND ".join(has_no_parent) or "1"
+
+        def read(db: Any, name: str) -> list[Values]:
+            sql = f"SELECT {values} FROM main.{quote(name)} WHERE {where} LIMIT ?"  # noqa: S608
+            rows = db.execute(sql, (_MOST_ROWS + 1,)).fetchall()
+            return [dict(zip(app.names, row, strict=True)) for row in rows] if len(rows) <= _MOST_ROWS else []
+
+        ours = [row for row in read(self._db, app.name) if limits.is_valid_key(app.key_of(row))]
+        return ours, self._session.run(lambda workspace: read(workspace.tx, table.text)) if ours else []
+
+    def _knows_any(self, table: BoundTable, keys: Sequence[Any]) -> bool:
+        """Return whether the mesh has ever had one of these keys."""
+        column = table.key_names[0]
+
+        def is_known(workspace: Workspace, key: Any) -> bool:
+            if table.token is not None:
+                return bool(token_keys.rows_with_id(workspace.tx, table.no, column, key))
+            return row_states.get(workspace.tx, table.no, table.encode_key({column: key})) is not None
+
+        return self._session.run(lambda workspace: any(is_known(workspace, key) for key in keys))
+
+    def _parents(self, table: AppTable) -> set[str]:
+        """Return the other tables that a table refers to, or is likely to."""
+        likely = (each.likely for each in self._suspects.plausible if each.table == table.name)
+        return {*(each.parent for each in table.references), *likely} - {table.name, ""}
+
+    def _has_children(self, table: AppTable) -> bool:
+        declared = (each.parent for child in self._session.tables for each in child.app.references)
+        return table.name in {*declared, *(each.likely for each in self._suspects.plausible)}
+
+
+def _tree_columns(table: AppTable) -> list[str]:
+    """Return the columns by which a row refers to its parent in the same table."""
+    declared = [each.columns[0] for each in table.references if each.parent == table.name and each.target.is_key]
+    naming = TableName(table.name)
+    return declared or [name for name in table.columns if ColumnName(name).match(naming, is_own=True) is Match.WHOLE]
+
+
+def _shortened(column: str) -> str:
+    name = quote(column)
+    return f"CASE WHEN length({name}) > {_COMPARED_LENGTH} THEN length({name}) ELSE {name} END"
+
+
+def _content(table: AppTable, row: Values) -> tuple[Any, ...]:
+    return tuple(... if _is_generated(row[name]) else row[name] for name in table.columns)
+
+
+def _is_generated(value: Any) -> bool:
+    if isinstance(value, str):
+        return _GENERATED.fullmatch(value) is not None
+    return len(value) >= _RANDOM_BYTES if isinstance(value, bytes) else value is not None and abs(value) >= _LARGE
+
+
+def _share_unique_value(table: AppTable, ours: Sequence[Values], theirs: Sequence[Values]) -> bool:
+    """Return whether a UNIQUE index will make one row of two."""
+    uniques = [each for each in table.uniques[1:] if each.columns]
+    claims = [
+        {each.claim([row[name] for name in each.columns or ()]) for row in rows for each in uniques}
+        for rows in (ours, theirs)
+    ]
+    return bool((claims[0] & claims[1]) - {None})

@@ -1,0 +1,121 @@
+"""Tell other devices that a row's key changed, and recognize it when they say so (profile §4.7).
+
+A key change replicates as a delete and an insert. Synced children carry their own events, but the rows of a local table
+must be told apart from those of a deleted parent. So the author signs the delete again, right after the insert. That
+changes nothing in any store, and a node that does not know the convention ignores it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import Enum, auto
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshnode.codec import cbor
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.features.adoption.file.key_notes import KeyChange
+from meshnode.features.adoption.file.tables import differing
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.changeset import mark_of
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.log import event_log
+from meshnode.store.tables import row_states, token_keys
+from meshnode.store.tables.adopted_files import Queue
+from meshnode.store.tables.pending_rows import RowId
+
+
+class Fate(Enum):
+    """What became of a row whose key is gone, if it has no other key now."""
+
+    DELETED = auto()
+    UNKNOWN = auto()  # its author does not mark key changes, or the events that would show one were compacted
+
+
+# --- The author
+
+
+def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]) -> None:
+    """Link each captured delete that was a key change to the captured insert, and queue the two in that order."""
+    tx = workspace.tx
+    for change in changes:
+        key, new = base_rows.holder(tx, table.no, table.app.uniques[0].claim(change.key)) or (b"", None)
+        old_key, old = next((each for had in change.former for each in _deleted(workspace, table, had)), (b"", None))
+        if new is None or old is None or old.unsigned is None:
+            continue
+        is_insert = new.unsigned is not None and new.unsigned.action in (Action.INSERT, Action.RECREATE)
+        if (change.was_taken or not is_insert) and differing(old.view, new.view, table.app.columns):
+            continue  # a row that replaced another would have brought its values
+        base_rows.replace(tx, (table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
+        sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
+        for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
+            workspace.enqueue((table.no, old_key), Queue.WRITTEN, at_ms)
+            workspace.enqueue((table.no, key), Queue.WRITTEN, at_ms)
+
+
+def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
+    """Yield the row that had this key in the file, if its delete is not signed yet."""
+    keys = [dict(zip(table.app.key_names, values, strict=True))]
+    if table.token is not None:
+        rows = token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], values[0])
+        keys = [{**keys[0], table.token: token} for token, _ in rows]
+    for key in map(table.encode_key, keys):
+        base = base_rows.get(workspace.tx, (table.no, key))
+        if base is not None and base.hidden is Hidden.DELETED:
+            yield key, base
+
+
+def mark(workspace: Workspace, row: RowId, delete: LocalChange, writes: list[LocalChange]) -> list[LocalChange]:
+    """Return the changes that move a row to the key `row`, given the delete of its old key and the writes to `row`."""
+    table = workspace.tables[row[0]]
+    if not writes and (stored := store_rows.load(workspace.tx, table, row[1])) and stored.whole:
+        writes = [table.change(stored.values, {})]  # it has replaced an equal row
+    at = next((at for at, each in enumerate(writes) if each.columns is not None), None)
+    return [delete, *writes] if at is None else [*writes[:at], delete, writes[at], delete, *writes[at + 1 :]]
+
+
+# --- The other devices
+
+
+def trace(workspace: Workspace, table: BoundTable, key: bytes) -> bytes | Fate:
+    """Return the key that a deleted row has now, through any number of changes, or else what became of it."""
+    seen = set()
+    while key not in seen:
+        seen.add(key)
+        state = row_states.get(workspace.tx, table.no, key)
+        if state is None or state.tombstone is None:
+            return Fate.DELETED  # it was forgotten or taken back, or never signed
+        found = _new_key(workspace, table, key, state.tombstone)
+        if isinstance(found, Fate) or ((state := row_states.get(workspace.tx, table.no, found)) and state.exists):
+            return found
+        key = found
+    return Fate.UNKNOWN
+
+
+def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> bytes | Fate:
+    before = _two_before(workspace, tombstone)
+    if before and all((each.schema, each.table) == (table.schema, table.name) for each in before):
+        write, delete = before
+        if write.columns is not None and delete.columns is None and cbor.encode(delete.key) == key:
+            new_key = cbor.encode(write.key)
+            return Fate.DELETED if new_key == key else new_key
+    definition = workspace.mesh.table(table.schema, table.name).by_site.get(tombstone[SITE_OF_RANK])
+    marks_changes = definition is not None and (definition.file is None or definition.file.marks_key_changes)
+    return Fate.DELETED if before is not None and marks_changes else Fate.UNKNOWN
+
+
+def _two_before(workspace: Workspace, rank: Rank) -> list[Event] | None:
+    """Return the two events before one in its changeset, latest first; [] if it has fewer, None if one is gone."""
+    site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
+    own = mark_of(site, hlc)
+    if own is None or own.place < 2:
+        return []
+    events = event_log.latest_below(workspace.tx, workspace.context.sites.number(workspace.tx, site), hlc, 2)
+    places = [mark and mark[:2] for mark in (mark_of(site, each.hlc) for each in events)]
+    return events if places == [(own.changeset, own.place - 1), (own.changeset, own.place - 2)] else None

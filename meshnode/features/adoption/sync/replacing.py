@@ -1,0 +1,66 @@
+"""First contact for a new file, which gives up its rows for the mesh's.
+
+Each row gets a base as if a checkout had written it, and nothing is queued for signing. The next checkout then finds
+that the store has another version of the row, or none, and changes the file as it would for any other device's write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from meshnode.features.adoption.file.app_file import FileRow
+from meshnode.features.adoption.file.tables import Values, differing
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.batches import BATCH_ROWS, FIRST
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.capture import is_trackable, mesh_key
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables import pending_rows, row_states, token_keys
+
+REPLACED: Final = "replaced"
+"""The notice kind for a file whose rows were replaced by the mesh's."""
+
+_NO_SUCH_ROW: Final = -1  # a token that no row of the store has
+
+
+class Replacer:
+    """Takes the rows of one table, over several transactions."""
+
+    def __init__(self, table: BoundTable) -> None:
+        self._table = table
+        self._differs = False
+
+    def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
+        """Give each row a base. Those that must change go first and together, so that they are in no other's way."""
+        tx, table = workspace.tx, self._table
+        for values in (row.values for row in rows if row.values and is_trackable(workspace, table, row)):
+            key, is_equal = self._find(workspace, values)
+            row = (table.no, table.encode_key(key))
+            base = BaseRow({**values, **key}, table.checks.claims(values), workspace.parent_claims(table, values))
+            base_rows.replace(tx, row, base_rows.get(tx, row), base)
+            if not is_equal:
+                pending_rows.add_first(tx, row, FIRST)
+                self._differs = True
+
+    def finish(self, workspace: Workspace) -> None:
+        """Have a batch of the mesh's rows take their place at once, so that the table is never seen without a root."""
+        tx, table_no = workspace.tx, self._table.no
+        tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ?", (table_no,))
+        page = row_states.page(tx, table_no, b"", BATCH_ROWS) if self._differs else []
+        pending_rows.add(tx, [(table_no, key) for key, _, _ in page], FIRST)
+
+    def _find(self, workspace: Workspace, values: Values) -> tuple[Values, bool]:
+        """Return a row's replicated key, and whether the store has the same values under it."""
+        tx, table = workspace.tx, self._table
+        keys = [mesh_key(workspace, table, values)]
+        if table.is_numbered:
+            column, token_column = table.key_names
+            tokens = [token for token, _ in token_keys.rows_with_id(tx, table.no, column, values[column])]
+            keys = [{column: values[column], token_column: token} for token in (*tokens, _NO_SUCH_ROW)]
+        for key in keys:
+            stored = store_rows.load(tx, table, table.encode_key(key))
+            if stored is not None and stored.whole and not differing(values, stored.values, table.app.columns):
+                return key, True
+        return keys[-1], False

@@ -1,0 +1,106 @@
+"""Choose the tables of a file that sync, and check that they make a whole."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from meshnode.errors import RegistrationError, UsageError
+from meshnode.features.adoption.file import app_file, ledgers, nearby_files, schema
+from meshnode.features.adoption.file.missing_parents import MissingParent, missing_parents
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.questions import flags
+from meshnode.model.formatting import pluralize, quoted
+from meshnode.store.tables.adopted_files import FileOptions
+
+
+class Choice(NamedTuple):
+    """The tables to sync, why each of the others stays local, and what the user should know about that."""
+
+    tables: list[AppTable]
+    local: dict[str, str]
+    warnings: list[str]
+
+
+def choose(
+    db: sqlite3.Connection, path: Path, options: FileOptions, named: Sequence[str], left_out: Collection[str]
+) -> Choice:
+    """Apply `--table` and `--local` to a file. Raises RegistrationError if the result cannot sync."""
+    found = schema.application_tables(db)
+    names = {name for name in found if isinstance(name, str)}
+    local = {repr(bytes(name)): schema.BAD_NAME for name in found if not isinstance(name, str)}
+    for name in names - {*named, *options.tables}:
+        if ledgers.is_tool_table(name):
+            local[name] = schema.LEDGER
+        elif (named and not options.whole) or name in left_out or name in options.excluded:
+            local[name] = schema.NOT_CHOSEN
+    tables, reasons = schema.describe(db, {*names, *named} - local.keys(), options.references)
+    local.update(reasons)
+    if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
+        raise RegistrationError("nothing was adopted; " + "; ".join(refused))
+    lacking = missing_parents(db, [table.name for table in tables], local, options.references)
+    unable = {name: why for name, why in local.items() if why != schema.NOT_CHOSEN and name not in left_out}
+    # Refusing would not stop a table that syncs already.
+    if unasked := [each for each in lacking if each.parent in unable and each.table not in options.tables]:
+        raise RegistrationError(_half_schema_text(unasked, unable))
+    warnings = [f"{each.text}, which stays local, so other devices get rows without their parents" for each in lacking]
+    return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables)])
+
+
+def check_references(db: sqlite3.Connection, choice: Choice, references: Mapping[str, str]) -> None:
+    """Raise UsageError unless each reference leads from a column of the file to a table that it can name."""
+    parents = {*(table.name for table in choice.tables if len(table.key) == 1), *choice.local, ""}
+    columns = {f"{table.name}.{name}" for table in choice.tables for name in table.names}
+    for table in choice.local if references else ():
+        columns.update(f"{table}.{name}" for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,)))
+    for column, parent in references.items():
+        if column not in columns:
+            raise UsageError(f"invalid reference {column}={parent}: the file has no column {quoted(column)}")
+        if parent not in parents:
+            raise UsageError(f"invalid reference {column}={parent}: the parent must be a table with a one-column key")
+
+
+def local_children_warnings(db: sqlite3.Connection, choice: Choice, options: FileOptions) -> list[str]:
+    """Name the local tables whose rows would refer to other parents once the mesh's rows have replaced the file's."""
+    links = missing_parents(db, choice.local, [table.name for table in choice.tables], options.references)
+    return [
+        f"{each.text}, whose rows are replaced; its own table stays local, and keeps what ON DELETE does not remove"
+        for each in links
+    ]
+
+
+def _half_schema_text(lacking: Sequence[MissingParent], reasons: Mapping[str, str]) -> str:
+    children, parents = sorted({each.table for each in lacking}), sorted({each.parent for each in lacking})
+    found = [*(each.text for each in lacking), *(f"table {name!r} cannot sync: {reasons[name]}" for name in parents)]
+    text = (
+        f"nothing was adopted, because rows would sync without the rows that they refer to: {'; '.join(found)}. "
+        f"Add {flags('--local', children)} to keep those rows on this device too. If the application works without "
+        f"their parents, and does not delete such rows, add {flags('--local', parents)} instead"
+    )
+    if guessed := [f"{each.table}.{each.column}=" for each in lacking if each.evidence]:
+        text += f". If a column is no reference, say so as in {flags('--reference', guessed[:1])}"
+    return text
+
+
+def _unsynced_data(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable]) -> list[str]:
+    """Return warnings about data that belongs to the synced tables and stays behind, and about a second sync tool."""
+    warnings = [
+        f"table {table.name!r} has {pluralize(count, 'row')} with a null in {', '.join(table.key_names)}, which "
+        "identifies its rows; those stay on this device"
+        for table in tables
+        if table.has_nullable_key and (count := app_file.count_without_key(db, table))
+    ]
+    warnings += [
+        f"{column} names files beside the database, such as {quoted(example)}; meshnode does not sync them, so copy "
+        "them with a file-sync tool that leaves the database alone"
+        for column, example in nearby_files.named_files(db, path, tables).items()
+    ]
+    if synced_folder := nearby_files.file_sync_tool(path):
+        tool, folder = synced_folder
+        warnings.append(
+            f"{tool} seems to sync {folder}, and two tools that sync one database can corrupt it: move the database, "
+            f"or have {tool} ignore {path.name} with its -wal, -shm and -journal files"
+        )
+    return warnings

@@ -1,0 +1,81 @@
+"""Ask before a row loses its key while a column without a foreign key may refer to it.
+
+Matching may give a row another key, and a checkout may hide it. Only declared references follow, so any other would be
+left pointing to nothing, or to another row.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshnode.codec import cbor
+from meshnode.features.adoption import file_conflicts, questions
+from meshnode.features.adoption.file.tables import differing
+from meshnode.features.adoption.file.undeclared import Suspects, ValueSets
+from meshnode.features.adoption.file.writer import Edit
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync.base_rows import Hidden
+from meshnode.features.adoption.sync.checkout import Plan
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables.adopted_files import FileOptions
+
+
+def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> None:
+    """Raise QuestionError if a suspect holds one of these keys, which are given by table."""
+    if not any(keys.values()) or not (affected := suspects.referring_to(keys)):
+        return
+    synced = {table.app.name for table in session.tables}
+    others = (each for each in suspects.plausible if each.parents[0] in synced)
+    table = next(parent for parent in affected[0].parents if parent in keys)
+    raise questions.about_references(table, sorted({*affected, *others}))
+
+
+def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edit], hidden: ValueSets) -> None:
+    """Raise QuestionError if a suspect would hold the key of a hidden row after these edits."""
+    check_references(session, Suspects(db, session.options.references, _incoming(edits), hidden), hidden)
+
+
+def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
+    """Return the keys of the rows that a plan hides, and of the hidden rows that its new values may refer to."""
+    rows = set(plan.hidden)
+    if plan.edits and (active := file_conflicts.active_rows(workspace.tx)):
+        written = {value for values in _incoming(plan.edits).values() for value in values}
+        for row in (each for each in active if each[0] in workspace.tables and each not in plan.provisional):
+            key: Any = cbor.load_untrusted(row[1])  # validated when it was stored
+            if key.get(workspace.tables[row[0]].key_names[0]) in written:
+                rows.add(row)
+    keys: dict[str, set[Any]] = defaultdict(set)
+    for row in rows:
+        table, base = workspace.tables[row[0]].app, base_rows.get(workspace.tx, row)
+        # An incomplete row was deleted by an application, which has dealt with its references.
+        if len(table.key) == 1 and base is not None and base.hidden not in (Hidden.NO, Hidden.INCOMPLETE):
+            keys[table.name].update(table.key_of(base.view))
+    return dict(keys)
+
+
+def with_answers_of_members(workspace: Workspace, options: FileOptions) -> FileOptions:
+    """Add the answers that were given on other devices, for the columns that have none here."""
+    answers = {
+        f"{table.app.name}.{column}": parent
+        for table in workspace.tables.values()
+        for column, parent in workspace.mesh.table(table.schema, table.name).answers.items()
+        if column in table.app.names
+    }
+    return replace(options, references={**answers, **options.references})
+
+
+def _incoming(edits: Iterable[Edit]) -> dict[str, set[Any]]:
+    """Return the values that edits write outside foreign keys, by `table.column`."""
+    values = defaultdict(set)
+    for edit in edits:
+        table, after = edit.table, edit.after or {}
+        for name in differing(after, edit.before or {}, table.names) if after else ():
+            if not any(name in each.columns for each in table.references):
+                values[f"{table.name}.{name}"].add(after.get(name))
+    return values

@@ -1,0 +1,107 @@
+"""A different file at a known path neither overwrites the mesh's rows nor loses its own without a question."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support.working_copies import adopted, agreed, devices, sync
+
+from meshnode.store.tables.adopted_files import Existing
+
+SCHEMA = "CREATE TABLE t (id {} PRIMARY KEY, v)"
+ROWS = "INSERT INTO t VALUES (1, 'one'), (2, 'two')"
+VALUES = "SELECT v FROM t ORDER BY 1"
+
+keys = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
+
+
+def save_by_rename(device, script):
+    device.time.now_ms += 1000
+    with closing(sqlite3.connect(saved := device.path.with_suffix(".new"))) as db:
+        db.executescript(script)
+    saved.replace(device.path)
+
+
+def assert_asks(a, b, values):
+    """Check that the second device asks what its file is, and that both files are as they were."""
+    before = a.query(VALUES)
+    sync(a, b, strict=False)
+    assert "may not be the file that synced before" in b.settle(strict=False)
+    assert (a.query(VALUES), b.query(VALUES)) == (before, [(each,) for each in values])
+
+
+@keys
+def test_a_new_file_after_release_does_not_overwrite_rows(key, tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key), ROWS)
+    b.release()
+    save_by_rename(b, SCHEMA.format(key) + "; INSERT INTO t VALUES (1, 'unrelated')")
+    b.adopt()
+    assert_asks(a, b, ["unrelated"])
+    b.adopt(existing="replace")
+    assert agreed([a, b], VALUES) == [("one",), ("two",)]
+
+
+@keys
+@pytest.mark.parametrize("then", ["", "VACUUM", "CREATE INDEX i ON t (v)"])
+def test_the_released_file_is_recognized_however_much_it_has_changed(key, then, tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key), ROWS)
+    b.release()
+    b.do(f"UPDATE t SET v = upper(v); {then}")
+    b.adopt()
+    assert agreed([a, b], VALUES) == [("ONE",), ("TWO",)]
+
+
+def test_releasing_a_paused_file_does_not_make_it_a_copy(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format("INTEGER"), ROWS)
+    save_by_rename(b, SCHEMA.format("INTEGER") + "; INSERT INTO t VALUES (1, 'unrelated')")
+    b.release(strict=False)
+    b.adopt()
+    assert_asks(a, b, ["unrelated"])
+
+
+@keys
+@pytest.mark.parametrize("born", ["before adoption", "after adoption"])
+@pytest.mark.parametrize("schema", ["its own", "as adopted"])
+def test_a_save_by_rename_pauses_until_the_user_says_that_it_has_edits(key, born, schema, tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format(key), ROWS * (born == "before adoption"))
+    a.do(ROWS * (born == "after adoption"))
+    sync(a, b)
+    ((as_adopted,),) = b.query("SELECT sql FROM sqlite_master WHERE name = 't'")
+    definition = as_adopted if schema == "as adopted" else SCHEMA.format(key)
+    save_by_rename(b, definition + "; INSERT INTO t VALUES (1, 'edited'), (2, 'two'), (3, 'added')")
+    assert_asks(a, b, ["added", "edited", "two"])
+    b.adopt(existing=Existing.EDITED)
+    assert agreed([a, b], VALUES) == [("added",), ("edited",), ("two",)]
+
+
+def test_a_file_with_another_root_pauses(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format("TEXT"), "INSERT INTO t VALUES ('0a1b2c3d4e', 'root')")
+    save_by_rename(b, SCHEMA.format("TEXT") + "; INSERT INTO t VALUES ('9f8e7d6c5b', 'root')")
+    assert_asks(a, b, ["root"])
+
+
+@keys
+def test_a_backup_needs_no_question_even_after_release(key, tmp_path):
+    a, b = devices(tmp_path)
+    for device in (a, b):
+        device.do(f"{SCHEMA.format(key)}; {ROWS}")
+    backup = b.back_up()
+    a.adopt(), b.adopt()
+    a.do("UPDATE t SET v = 'newer' WHERE id = 1; DELETE FROM t WHERE id = 2")
+    sync(a, b)
+    b.release()
+    b.put_back(backup)
+    b.adopt()
+    assert agreed([a, b], VALUES) == [("newer",)]
+
+
+def test_putting_the_right_file_back_ends_the_question(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format("INTEGER"), ROWS)
+    b.do("INSERT INTO t (v) VALUES ('later')")
+    sync(a, b)
+    right = b.back_up()
+    save_by_rename(b, SCHEMA.format("INTEGER") + "; INSERT INTO t VALUES (1, 'unrelated')")
+    assert_asks(a, b, ["unrelated"])
+    b.put_back(right)
+    b.do("UPDATE t SET v = 'edited' WHERE v = 'later'")
+    assert agreed([a, b], VALUES) == [("edited",), ("one",), ("two",)]
