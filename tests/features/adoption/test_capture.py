@@ -57,10 +57,10 @@ CASES = {
     ),
     "again": (["DELETE FROM t", "INSERT INTO t VALUES ('r', 1, NULL)"], [("r", None), ("r", {"a": 1})]),
     "fleeting": (["INSERT INTO t VALUES ('x', 1, 1)", "DELETE FROM t WHERE id = 'x'"], []),
-    "key": (["UPDATE t SET id = 's' WHERE id = 'r'"], [("r", None), ("s", {"a": 1, "b": "b"})]),
+    "key": (["UPDATE t SET id = 's' WHERE id = 'r'"], [("r", None), ("s", {"a": 1, "b": "b"}), ("r", None)]),
     "key-over": (
         ["INSERT INTO t VALUES ('s', 5, 6)", "UPDATE OR REPLACE t SET id = 's' WHERE id = 'r'"],
-        [("s", {"a": 1, "b": "b"}), ("r", None)],
+        [("r", None), ("s", {"a": 1, "b": "b"}), ("r", None)],
     ),
     "and-back": (["UPDATE t SET id = 's'", "UPDATE t SET id = 'r'"], [("r", None), ("r", {"a": 1, "b": "b"})]),
     "undone": (["SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s"], []),
@@ -340,7 +340,7 @@ def test_a_rowid_update_is_captured_under_every_alias(own_numbers, tmp_path):
     device = alone(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, a)", own_numbers=own_numbers)
     for name in ("id", "rowid", "oid", "_rowid_"):
         signed(device, "INSERT INTO t VALUES (1, 'a')")
-        assert sorted(signed(device, f"UPDATE t SET {name} = 2")) == [(1, None), (2, {"a": "a"})]
+        assert signed(device, f"UPDATE t SET {name} = 2") == [(1, None), (2, {"a": "a"}), (1, None)]
         signed(device, "DELETE FROM t")
 
 

@@ -105,7 +105,7 @@ def test_merging_asks_about_columns_that_look_like_references(tmp_path):
     a.adopt()
     b.receive(a)
     b.adopt(existing="merge")
-    assert "--reference items.album_id=TABLE" in b.settle(strict=False)
+    assert "--reference items.album_id=albums" in b.settle(strict=False)
     b.adopt(references={"items.album_id": "albums"})
     assert agreed(
         [a, b], "SELECT albums.name, items.name FROM albums JOIN items ON album_id = albums.id ORDER BY 1"

@@ -89,7 +89,7 @@ def test_a_collision_pauses_the_file_if_an_undeclared_reference_may_be_affected(
     add_album(a, "older", 7)
     add_album(b, "younger", 7)
     sync(a, b, strict=False)
-    assert "--reference item.album_id=TABLE" in b.settle(strict=False)
+    assert "--reference item.album_id=album" in b.settle(strict=False)
     assert (a.query(ALBUMS), b.query(ALBUMS)) == (whole("older"), whole("younger"))
     for device in (a, b):
         device.adopt(references={"item.album_id": "album"})
