@@ -1,14 +1,19 @@
-"""What `conflicts` and `release` print for an adopted file."""
+"""What `adopt` asks, and what `conflicts` and `release` print for an adopted file."""
 
+import asyncio
 import re
 import sqlite3
 from contextlib import closing
 
 import pytest
+from support.adopted_homes import select
 from support.command import meshnode
 from support.nodes import loopback
+from support.separate import invite, separate, synced
+from support.terminal import at_terminal
 
 from meshnode import Node
+from meshnode.control.server import ControlServer
 
 pytestmark = pytest.mark.slow
 
@@ -35,3 +40,35 @@ async def test_the_suggested_command_shows_a_hidden_row_and_release_names_the_ta
     assert released.out == f"Released {path}. Its rows are kept, and these tables no longer sync: users\n"
     with closing(sqlite3.connect(path)) as db:
         assert db.execute("SELECT email FROM users").fetchall() == [("sam@lap",)]
+
+
+LIBRARY = """
+CREATE TABLE albums (id INTEGER PRIMARY KEY, name); CREATE TABLE songs (id INTEGER PRIMARY KEY, album INTEGER, name);
+INSERT INTO albums VALUES (1, '{0}'); INSERT INTO songs VALUES (1, 1, '{0}');
+"""
+SONGS = "SELECT albums.name, songs.name FROM songs JOIN albums ON albums.id = album ORDER BY 1"
+
+
+@pytest.mark.parametrize(
+    ("typed", "songs"),
+    [
+        ([("Choose 1 to 3:", b"what\n"), ("Choose 1 to 3:", b"new\n")], [("a", "a")]),
+        ([("Choose 1 to 3:", b"3\n"), ("Is all of that right? [y/N]", b"y\n")], [("a", "a"), ("b", "b")]),
+    ],
+    ids=["new", "separate"],
+)
+async def test_a_terminal_asks_a_device_that_joined_about_its_file(typed, songs, tmp_path):
+    paths = [tmp_path / f"{name}.db" for name in "ab"]
+    for path in paths:
+        with closing(sqlite3.connect(path)) as db:
+            db.executescript(LIBRARY.format(path.stem))
+    async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b, ControlServer(a), ControlServer(b):
+        code, shown = await asyncio.to_thread(at_terminal, "adopt", str(paths[0]), home=a.home.path, typed=[])
+        assert (code, "Choose" in shown) == (0, False), shown
+        await b.join(await invite(a))
+        await synced(a, b)
+
+        code, shown = await asyncio.to_thread(at_terminal, "adopt", str(paths[1]), home=b.home.path, typed=typed)
+        assert (code, "Syncing 2 tables" in shown, "Backup:" in shown) == (0, True, True), shown
+        await synced(b, a, b)
+    assert [select(path, SONGS) for path in paths] == [songs, songs]
