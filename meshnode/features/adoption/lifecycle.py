@@ -80,7 +80,7 @@ class _FileFacts:
     with_rows: set[str]  # the chosen tables that are not empty
     store_mesh: bytes | None  # see `_old_store_mesh`
     stamp_mesh: bytes | None  # the mesh in which it was adopted
-    has_mark: bool  # it is the file that was released at this path
+    has_mark: bool  # it is the file that was released at this path, with the same schema
     replace_warnings: list[str]
 
 
@@ -173,7 +173,7 @@ def _read_file(
             with_rows={table.name for table in choice.tables if app_file.has_rows(db, table)},
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
-            has_mark=known is not None and setup.has_mark(db, known.state.released_mark),
+            has_mark=known is not None and 0 < known.state.released_mark == app_file.schema_version(db),
             replace_warnings=table_choice.local_children_warnings(db, choice, options) if is_replaced else [],
         )
 

@@ -62,7 +62,12 @@ async def test_a_terminal_asks_a_device_that_joined_about_its_file(typed, songs,
     for path in paths:
         with closing(sqlite3.connect(path)) as db:
             db.executescript(LIBRARY.format(path.stem))
-    async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b, ControlServer(a), ControlServer(b):
+    async with (
+        separate(tmp_path / "a") as a,
+        separate(tmp_path / "b") as b,
+        ControlServer(a, a.home),
+        ControlServer(b, b.home),
+    ):
         code, shown = await asyncio.to_thread(at_terminal, "adopt", str(paths[0]), home=a.home.path, typed=[])
         assert (code, "Choose" in shown) == (0, False), shown
         await b.join(await invite(a))

@@ -107,6 +107,23 @@ def test_local_rows_follow_a_parent_that_is_merged_with_an_equal_row(tmp_path):
         assert device.query("SELECT name, path FROM tagged LEFT JOIN tag ON id = tag") == [("new", "own")]
 
 
+@pytest.mark.parametrize("seen", [True, False], ids=["clash seen", "resolved first"])
+def test_local_rows_never_move_to_another_row_that_has_their_parents_id(seen, tmp_path):
+    schema = """CREATE TABLE issue (id INTEGER PRIMARY KEY, subject);
+    CREATE TABLE remark (issue REFERENCES issue ON DELETE CASCADE, body)"""
+    remarks = "SELECT subject, body FROM remark LEFT JOIN issue ON id = issue"
+    a, b = adopted(tmp_path, schema)
+    a.do("INSERT INTO issue VALUES (7, 'older')")
+    b.do("INSERT INTO issue VALUES (7, 'younger'); INSERT INTO remark VALUES (7, 'own')")
+    a.settle(), b.settle(), a.receive(b), a.settle()
+    if seen:
+        sync(a, b)
+        assert b.query(remarks) == [(None, "own")]
+    a.resolve(a.conflicts()[0], first=True)
+    sync(a, b)
+    assert b.query(remarks) == [("younger", "own")]
+
+
 def test_local_rows_are_kept_if_the_author_does_not_mark_key_changes(tmp_path, monkeypatch):
     table = announce.FileTable
     monkeypatch.setattr(announce, "FileTable", lambda *fields, marks_key_changes: table(*fields))

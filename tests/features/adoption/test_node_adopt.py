@@ -344,7 +344,7 @@ def test_a_non_utf8_schema_gives_a_clear_error(sql: bytes, told: str, tmp_path: 
 
 STOPS = {
     "adopt": (
-        "lifecycle.back_up",
+        "backups.back_up",
         "sync.bindings.bind",
         "file.setup.install",
         "sync.bindings.finish_scans",

@@ -42,13 +42,22 @@ def test_a_new_file_after_release_does_not_overwrite_rows(key, tmp_path):
 
 
 @keys
-@pytest.mark.parametrize("then", ["", "VACUUM", "CREATE INDEX i ON t (v)"])
-def test_the_released_file_is_recognized_however_much_it_has_changed(key, then, tmp_path):
+def test_the_released_file_is_recognized_even_if_every_row_has_changed(key, tmp_path):
     a, b = adopted(tmp_path, SCHEMA.format(key), ROWS)
     b.release()
-    b.do(f"UPDATE t SET v = upper(v); {then}")
+    b.do("UPDATE t SET v = upper(v)")
     b.adopt()
     assert agreed([a, b], VALUES) == [("ONE",), ("TWO",)]
+
+
+def test_a_database_that_was_restored_into_the_released_file_is_not_taken_for_it(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format("INTEGER"), ROWS)
+    b.release()
+    with closing(sqlite3.connect(":memory:")) as other, b.app() as db:
+        other.executescript(SCHEMA.format("INTEGER") + "; INSERT INTO t VALUES (1, 'unrelated')")
+        other.backup(db)
+    b.adopt()
+    assert_asks(a, b, ["unrelated"])
 
 
 def test_releasing_a_paused_file_does_not_make_it_a_copy(tmp_path):

@@ -91,14 +91,14 @@ def following_parents(
 ) -> Iterator[set[str]]:
     """Have local rows follow the edits that the block writes. `answers` has the undeclared references.
 
-    Hiding a row changes nothing. The result has the tables with rows whose parent may have moved or been deleted.
+    The result has the tables with rows whose parent may have moved or been deleted.
     """
     edits = [edit for edit in edits if _loses_value(edit)]
     changes = [
-        (link, edit, edit.before, edit.after or edit.successor)
+        (link, edit, old, edit.after or edit.successor)
         for link in (_links(db, synced, answers) if edits else ())
         for edit in edits
-        if edit.table is link.parent and edit.before
+        if edit.table is link.parent and (old := edit.before or edit.predecessor)
     ]
     parked, numbers = [], count(_PARKED, -1)
     for link, edit, old, new in changes:
@@ -121,7 +121,7 @@ def following_parents(
 
 def _loses_value(edit: Edit) -> bool:
     """Return whether an edit takes away a value that a reference could name."""
-    table, old, new = edit.table, edit.before, edit.after or edit.successor
+    table, old, new = edit.table, edit.before or edit.predecessor, edit.after or edit.successor
     if old and new:
         return bool(differing(old, new, [*table.key_names, *table.claimed]))
     return edit.deleted or edit.may_have_moved

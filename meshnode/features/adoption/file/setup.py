@@ -20,7 +20,6 @@ from meshnode.features.adoption.file.app_file import (
     POSITION,
     WRITTEN,
     has_table,
-    schema_version,
 )
 from meshnode.features.adoption.file.tables import AppTable, table_number
 from meshnode.store.tables.adopted_files import is_capture_trigger
@@ -33,7 +32,6 @@ _OWN_TABLES: Final = {
     POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
 _FIRST_MARK: Final = 2**29
-_MARK_CHANGES: Final = 10_000  # schema changes after which a released file is no longer recognized
 
 Catalog = Mapping[tuple[str, Any], Any]
 
@@ -158,14 +156,10 @@ def new_mark(random: bytes) -> int:
 def set_mark(db: sqlite3.Connection, mark: int) -> None:
     """Make a released file recognizable without leaving anything in it. Needs the write lock.
 
-    SQLite adds one to the cookie at each schema change, and otherwise only compares it with the one that it last read.
+    SQLite only compares the cookie with the one that it last read. Writing rows keeps it, and anything that could put
+    another database in the file changes it.
     """
     db.execute(f"PRAGMA schema_version = {mark}")
-
-
-def has_mark(db: sqlite3.Connection, mark: int) -> bool:
-    """Return whether the file is the one that got this mark, or a copy of it."""
-    return mark > 0 and 0 <= schema_version(db) - mark < _MARK_CHANGES
 
 
 def journal_mode(db: sqlite3.Connection) -> str:

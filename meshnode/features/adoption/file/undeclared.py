@@ -23,7 +23,7 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from meshnode.features.adoption.file import sql_text
+from meshnode.features.adoption.file import ledgers, sql_text
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.sql_text import fold
@@ -167,7 +167,8 @@ class Suspects:
         table = column.table
         if table.is_primary and column.name == table.key:
             return {}
-        parents = (each for each in self._tables.values() if each.key and (each, each.key) != (table, column.name))
+        keyed = (each for each in self._tables.values() if each.key and not ledgers.is_tool_table(each.name))
+        parents = (each for each in keyed if (each, each.key) != (table, column.name))
         judge = self._role_clue if column.naming.is_role else self._value_clue
         return {each.name: clue for each in parents if (clue := judge(column, each))}
 

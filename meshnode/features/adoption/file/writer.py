@@ -29,6 +29,7 @@ class Edit(NamedTuple):
     moves: bool = False  # delete and insert it, because it is remapped or takes another row's unique value
     deleted: bool = False  # the row is gone from the store, and not merely hidden
     successor: Values | None = None  # without `after`: the row that references to this one should lead to
+    predecessor: Values | None = None  # without `before`: what references to this row have held while it was hidden
     is_remapped: bool = False  # sync has given it another key, which no application asked for
     may_have_moved: bool = False  # it is gone, and whether it was deleted or got another key is unknown
 

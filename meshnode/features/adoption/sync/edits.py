@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from typing import Any, Final
 
+from meshnode.codec import cbor
 from meshnode.features.adoption.file.tables import Values, differing
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.sync import base_rows, key_changes
@@ -13,9 +15,11 @@ from meshnode.features.adoption.sync.key_changes import Fate
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables.pending_rows import RowId
 
+_UNUSED_IDS: Final = 2**61
+
 
 class FileEdits:
-    """Compares the base rows from before and after a checkout. `rows` are those that the file must change."""
+    """Compares the base rows from before and after a checkout. `rows` are those that the edits depend on."""
 
     def __init__(
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
@@ -23,19 +27,24 @@ class FileEdits:
         self._workspace, self._after = workspace, after
         self._shown = {row: (_if_shown(before[row]), _if_shown(after[row])) for row in after}
         place = {no: at for at, no in enumerate(workspace.tables)}
-        self.rows = sorted(filter(self._changes, after), key=lambda row: place[row[0]])
-        self._live = {row[0] for row, base in after.items() if base is not None}
+        self._edited = sorted(filter(self._changes, after), key=lambda row: place[row[0]])
         self._extended = {row[0] for row, base in after.items() if base is not None and before[row] is None}
-        self._fates = {row: self._trace(row) for row in self.rows if after[row] is None}
+        # The rows that have given up their id to another, and may now come back under that one or a new one.
+        displaced = [row for row, base in before.items() if base is not None and base.hidden is Hidden.SAME_ID]
+        self._displaced = {self._identity(row, before[row]) for row in displaced}
+        self._by_identity = {self._identity(row, after[row]): row[1] for row in self._edited if before[row] is None}
+        self.rows = [*dict.fromkeys([*self._edited, *displaced])] if self._edited else []
+        self._fates = {row: self._trace(row) for row in self._edited if after[row] is None}
 
     def all(self) -> list[Edit]:
         """Return the edits, parents first. A key change is one UPDATE, so that triggers see what the author's did."""
-        pairs = {row: self._shown[row] for row in self.rows}
-        renamed = set()
+        pairs = {row: self._shown[row] for row in self._edited}
+        renamed = set()  # by an application, and not renumbered by sync
         for row, fate in self._fates.items():
             if isinstance(fate, bytes) and (heir := (row[0], fate)) in pairs and pairs[heir][0] is None:
                 pairs[heir] = (pairs.pop(row)[0], pairs[heir][1])
-                renamed.add(heir)
+                if self._identity(row, pairs[heir][0]) not in self._by_identity:
+                    renamed.add(heir)
         kept = (*pairs.items(), *(each for each in self._shown.items() if each[0] not in pairs))
         held = Counter((row[0], claim) for row, (old, new) in kept if old and new for claim in old.claims)
         edits = []
@@ -45,15 +54,19 @@ class FileEdits:
                 takes = any(held[row[0], claim] for claim in new.claims if claim not in old.claims)
                 is_remapped = row not in renamed and bool(differing(old.view, new.view, table.key_names))
                 edits.append(Edit(row, table, old.view, new.view, takes or is_remapped, is_remapped=is_remapped))
-            else:
-                edits.append(self._removal(row, old) if old else Edit(row, table, None, new.view if new else None))
+            elif old:
+                edits.append(self._removal(row, old))
+            elif new:
+                parked = self._while_displaced(row, new) if self._identity(row, new) in self._displaced else None
+                edits.append(Edit(row, table, None, new.view, predecessor=parked, is_remapped=True))
         return edits
 
     def _trace(self, row: RowId) -> bytes | Fate:
-        """Return the new key or the fate of a row that is gone. A new key would be among the same checkout's rows."""
-        if row[0] not in self._live:
-            return Fate.DELETED
+        """Return the new key or the fate of a row that is gone."""
+        if renumbered := self._by_identity.get(self._identity(row, self._shown[row][0])):
+            return renumbered
         fate = key_changes.trace(self._workspace, self._workspace.tables[row[0]], row[1])
+        # Without a new row in the table, it cannot have been a key change.
         return Fate.DELETED if fate is Fate.UNKNOWN and row[0] not in self._extended else fate
 
     def _changes(self, row: RowId) -> bool:
@@ -66,14 +79,26 @@ class FileEdits:
         """Return the edit that takes a row out of the file, with what that means for the rows that refer to it."""
         edit, fate = Edit(row, self._workspace.tables[row[0]].app, old.view, None), self._fates.get(row)
         if isinstance(fate, bytes):
-            successor = self._stand_in((row[0], fate))
-            return edit._replace(successor=successor, may_have_moved=successor is None)
+            key: Any = cbor.load_untrusted(fate)  # validated when it was stored
+            return edit._replace(successor=self._stand_in((row[0], fate)) or {**old.view, **key})
         if fate is not None:
             return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is Fate.UNKNOWN)
         base = self._after[row]
         if base is not None and base.hidden is Hidden.DUPLICATE:
             return edit._replace(successor=self._stand_in(row), is_remapped=True)
+        if base is not None and base.hidden is Hidden.SAME_ID:
+            return edit._replace(successor=self._while_displaced(row, base), is_remapped=True)
         return edit
+
+    def _identity(self, row: RowId, base: BaseRow | None) -> tuple[int, object]:
+        """Return what identifies a row even if it is renumbered, which is its token."""
+        table = self._workspace.tables[row[0]]
+        return (row[0], base.values[table.key_names[1]]) if base is not None and table.is_numbered else row
+
+    def _while_displaced(self, row: RowId, base: BaseRow) -> Values:
+        """Return a row with the id that its local children hold while another row has its own. No row has that one."""
+        column, token = self._workspace.tables[row[0]].key_names
+        return {**base.view, column: -_UNUSED_IDS - base.values[token] % _UNUSED_IDS}
 
     def _stand_in(self, row: RowId) -> Values | None:
         """Return a row as the file has it or would have it, or the equal row that is shown instead."""
