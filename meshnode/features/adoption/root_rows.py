@@ -49,21 +49,28 @@ class RootRows:
         existing, shared = self._session.state.existing, {}
         for table in tables if existing in (Existing.ASK, Existing.UNIDENTIFIED, Existing.MERGE) else ():
             app, (ours, theirs) = table.app, self._top_rows(table)
-            if not (ours and theirs):
+            if not (ours and theirs) or _share_unique_value(app, ours, theirs):
                 continue
+            keys = [row[app.key_names[0]] for row in ours]
             is_single = len(ours) == len(theirs) == 1
             are_twins = {_content(app, row) for row in ours} <= {_content(app, row) for row in theirs}
-            keys = [row[app.key_names[0]] for row in ours]
-            if is_single and are_twins and app.key_of(ours[0]) == app.key_of(theirs[0]):
-                if existing is Existing.MERGE and not self._parents(app):
-                    shared[table.no] = keys[0]
-            elif not (_share_unique_value(app, ours, theirs) or self._knows_any(table, keys)):
-                are_seeds = are_twins and all(map(_is_generated, keys))
+            are_seeds = are_twins and all(map(_is_generated, keys))
+            if not self._knows_any(table, keys):
                 if existing is not Existing.MERGE:
                     self._ask(app, keys, is_single=is_single, are_seeds=are_seeds)
                 elif is_single and are_seeds and len(self._parents(app)) <= 1:  # with more, it links two rows
                     raise questions.about_second_root(app.name)
+            elif existing is Existing.MERGE and table.is_numbered and is_single and are_twins:
+                shared[table.no] = self._shared_id(app, ours[0], theirs[0])
         return shared
+
+    def _shared_id(self, table: AppTable, ours: Values, theirs: Values) -> Any:
+        """Return the id of two twins that a merge should take for one row, or None. Raises QuestionError."""
+        if ours == theirs or table.key_of(ours) != table.key_of(theirs) or self._parents(table):
+            return None
+        if self._has_children(table) and not _tree_columns(table):  # they may be two sessions, each with its own rows
+            raise questions.about_second_root(table.name)
+        return ours[table.key_names[0]]
 
     def _ask(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
         if is_single and (_is_generated(keys[0]) or self._has_children(table)):

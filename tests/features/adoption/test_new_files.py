@@ -136,15 +136,20 @@ def test_a_merge_does_not_add_a_second_root(tmp_path):
 
 
 def test_a_merge_keeps_one_root_where_both_have_the_same_id(tmp_path):
-    a, b = created_separately(
-        tmp_path, BORN, "INSERT INTO card VALUES (1, 1, 'a')", "INSERT INTO card VALUES (1, 1, 'b')"
-    )
+    a, b = created_separately(tmp_path, "CREATE TABLE about (id INTEGER PRIMARY KEY, born); " + BORN.split("\n")[-1])
     b.adopt(existing="merge")
-    assert agreed([a, b], "SELECT born, about, front FROM about, card ORDER BY 3") == [
-        (1700000001, 1, "a"),
-        (1700000001, 1, "b"),
-    ]
+    assert agreed([a, b], "SELECT * FROM about") == [(1, 1700000001)]
     assert [each.detail.first.value for each in b.conflicts()] == [1700000002]
+
+
+def test_a_merge_does_not_guess_that_two_parents_are_one(tmp_path):
+    a, b = created_separately(tmp_path, BORN)
+    b.adopt(existing="merge")
+    assert ("one root row in table 'about'" in b.settle(strict=False), b.signed()) == (True, [])
+
+    b.do("INSERT INTO about VALUES (2, 0)")
+    b.adopt()
+    assert agreed([a, b], "SELECT born FROM about ORDER BY 1") == [(0,), (1700000001,), (1700000002,)]
 
 
 def test_separately_written_rows_are_added_without_a_question(tmp_path):
