@@ -34,7 +34,7 @@ The protocol's own exchanges handle the remaining cases:
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -44,7 +44,8 @@ from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import ack_history, backfills, bundles, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.inbound import read_request
-from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
+from meshnode.store.delivery.outbound_stream import Cursors, Outbound, Stream
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import history_requests, records, schema_records, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -191,9 +192,9 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
         if stream.path == BUNDLE_PATH:
             continue
         try:
-            passed, _ = stream_progress(tx, stream)
+            passed = PeerDelivery(tx, stream.peer, stream.path).sent
         except CorruptStateError:
-            passed = StreamProgress(last, last)  # assume the worst; some events may be sent twice
+            passed = Cursors(last, last)  # assume the worst; some events may be sent twice
         if any(passed):
             wanted = BackfillSelector(schema, table, covering=True)
             backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
@@ -223,21 +224,3 @@ def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) 
     if settled and resend_queue.answers(tx, stream, 1) and context.newest.get(tx, stream.no) is not None:
         its_own = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
         backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
-
-
-class StreamProgress(NamedTuple):
-    """How far a stream has read the log, including frames in flight, for own and for relayed events."""
-
-    own: int
-    others: int
-
-
-def stream_progress(tx: Tx, stream: Stream) -> tuple[StreamProgress, list[StagedRow]]:
-    """Return how far a stream has read the log, and its staged frames."""
-    outbound = outbound_stream.read_outbound(tx, stream)
-    if outbound is None:
-        return StreamProgress(0, 0), []
-    staged = outbound_stream.read_staged(tx, stream, outbound)
-    cursor = staged[-1].cursor_after if staged else outbound.cursor
-    offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
-    return StreamProgress(cursor, cursor if offered is None else offered), staged

@@ -133,7 +133,7 @@ class CatchUp:
 
     @property
     def _lower_cursor(self) -> int:
-        return self._at.cursor if self._at.offer_cursor is None else min(self._at.cursor, self._at.offer_cursor)
+        return min(self._at.cursors)
 
     def _is_worthwhile(self, current_to: int) -> bool:
         """Return whether the backlog is long, and may hold enough history to justify reading every row's state."""
@@ -150,8 +150,7 @@ class CatchUp:
         return (event_counts.total(tx) - rows) * HISTORY_SHARE >= backlog and rows <= backlog * ROWS_PER_EVENT
 
     def _cursor_of(self, author: bytes) -> int:
-        is_offered = author != self._context.site and self._at.offer_cursor is not None
-        return (self._at.offer_cursor or 0) if is_offered else self._at.cursor
+        return self._at.cursors.of(own=author == self._context.site)
 
     # --- Current state
 

@@ -14,7 +14,7 @@ from typing import Final
 from meshnode.engine.conflicts.ack_tracking import record_acks
 from meshnode.engine.conflicts.confirmation import confirm_possible
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import resend_schema_records, restart_answers, stream_progress
+from meshnode.engine.core.missed_events import resend_schema_records, restart_answers
 from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.catch_up import CatchUpPlans
@@ -28,6 +28,7 @@ from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import ack_history, backfills, catch_ups, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import history_requests
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
@@ -77,7 +78,7 @@ def advance(
         if retry:
             resend_queue.start_cycle(tx, stream, outbound.cursor)
         frames = outbound_stream.read_frames(tx, stream, [each for each in known if each.no > known_no])
-        if known and offered.offers is (outbound.offer_cursor is None):
+        if known and offered.offers != outbound.offers:
             room = live_room = 0  # frames staged in the other offer mode must settle first
         outbound = outbound if known else _in_mode(outbound, offers=offered.offers)
         staging = FrameStager(
@@ -173,7 +174,8 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        passed, staged = stream_progress(tx, stream)
+        delivery = PeerDelivery(tx, peer, path)
+        passed, staged = delivery.sent, delivery.staged
         # A staged `answered` still counts, because it is queued again if its frame is discarded.
         unanswered = {*resend_queue.answers(tx, stream), *(each.items.request_id for each in staged)} - {b""}
         if request.id in unanswered:
@@ -257,15 +259,7 @@ def _settle(
         confirm_possible(context, tx, stream, acked)
     last = matched[-1][0]
     outbound_stream.remove_staged(tx, stream, last.no)
-    return replace(
-        outbound,
-        cursor=last.cursor_after,
-        record_cursor=last.record_cursor_after,
-        settled_no=last.no,
-        settled_digest=last.digest,
-        offer_cursor=last.offer_cursor_after,
-        replaces=(),
-    )
+    return replace(outbound.after([last]), settled_no=last.no, settled_digest=last.digest, replaces=())
 
 
 def _chosen(row: StagedRow, indexes: Sequence[int]) -> list[int]:
@@ -285,11 +279,9 @@ def _note_taken(known: PeerCache, row: StagedRow, ack: Settlement) -> None:
 
 def _in_mode(outbound: Outbound, *, offers: bool) -> Outbound:
     """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor."""
-    if offers is (outbound.offer_cursor is not None):
+    if offers == outbound.offers:
         return outbound
-    if outbound.offer_cursor is None:
-        return replace(outbound, offer_cursor=outbound.cursor)
-    return replace(outbound, cursor=min(outbound.cursor, outbound.offer_cursor), offer_cursor=None)
+    return replace(outbound, cursor=min(outbound.cursors), offer_cursor=outbound.cursor if offers else None)
 
 
 def _is_worth_writing(before: Outbound, after: Outbound, *, at_once: bool) -> bool:

@@ -112,16 +112,15 @@ def _sending(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
 
 def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[StagedRow], allowed: TableFilter) -> None:
     """Read the data that would be staged next. Raises CorruptStateError if it is unreadable."""
-    cursor = staged[-1].cursor_after if staged else outbound.cursor
-    offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
+    at = outbound.after(staged)
     last = meta.read_counter(tx, meta.NEXT_POSITION) - 1
-    offers.records_after(tx, staged[-1].record_cursor_after if staged else outbound.record_cursor)
+    offers.records_after(tx, at.record_cursor)
     offers.records_at(tx, resend_queue.due(tx, stream, resend_queue.RECORD, BATCH_EVENTS))
     offers.events_at(tx, resend_queue.due(tx, stream, resend_queue.EVENT, BATCH_EVENTS), allowed)
-    own_no = None if offered is None else own_number(tx)
-    offers.events_after(tx, cursor, stream.no, allowed, last, author_no=own_no)
-    if offered is not None and own_no is not None:
-        others = offers.foreign_after(tx, offered, last, (own_no, stream.no), allowed)
+    own_no = own_number(tx) if at.offers else None
+    offers.events_after(tx, at.cursors.own, stream.no, allowed, last, author_no=own_no)
+    if own_no is not None:
+        others = offers.foreign_after(tx, at.cursors.others, last, (own_no, stream.no), allowed)
         next((event for _, event in others if event is not None), None)
 
 

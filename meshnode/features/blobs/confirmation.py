@@ -9,13 +9,10 @@ from meshnode.features.blobs.streams import Requester
 from meshnode.limits import BLOBS_PER_QUESTION
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import holders
-from meshnode.store.delivery import backfills, outbound_stream, resend_queue
-from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.sqlite import meta
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.wire.blob_frames import Holding
-from meshnode.wire.stream_state import PATH
 
 
 async def confirm_blobs(storage: Storage, peer: bytes, offered: PeerFilter, requester: Requester) -> bool:
@@ -36,22 +33,11 @@ def _delivered(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing]
 
     Until it has the event, a peer cannot know that it needs the blob.
     """
-    stream = Stream(peer, SiteNumbers().find(tx, peer) or -1, PATH)
-    blobs = unconfirmed(tx, stream.no, offered, wall_ms())
-    outbound = outbound_stream.read_outbound(tx, stream) if blobs else None
-    if outbound is None or backfills.any_pending(tx, stream):
-        return [], len(blobs)
-    staged = outbound_stream.read_staged(tx, stream, outbound)
-    in_flight = {position for frame in staged for position in frame.items.positions}
-    acknowledged = min(outbound.cursor, outbound.cursor if outbound.offer_cursor is None else outbound.offer_cursor)
-    own = SiteNumbers().find(tx, meta.read_bytes(tx, meta.SITE))
-    return [
-        each
-        for each in blobs
-        if each.position <= (outbound.cursor if each.author_no == own else acknowledged)
-        and each.position not in in_flight
-        and not resend_queue.contains(tx, stream, each.position)
-    ], len(blobs)
+    blobs = unconfirmed(tx, SiteNumbers().find(tx, peer), offered, wall_ms())
+    if not blobs:
+        return [], 0
+    delivery = PeerDelivery(tx, peer)
+    return [each for each in blobs if delivery.has(each.position, each.author_no, each.table_no)], len(blobs)
 
 
 def _record(context: Context, tx: Tx, peer: bytes, offered: PeerFilter, done: set[Outgoing]) -> int:

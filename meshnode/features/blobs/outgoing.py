@@ -23,6 +23,7 @@ class Outgoing(NamedTuple):
     stored: StoredBlob
     position: int  # of the newest such event that refers to it
     author_no: int  # of that event
+    table_no: int
 
 
 def servable(tx: Tx, blob: Blob, allowed: TableFilter) -> StoredBlob | None:
@@ -74,7 +75,7 @@ def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -
     )
     for no, hash_, size, position, author_no, table_no, physical in rows:
         if allowed(table_no, physical):
-            found[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, ""), position, author_no)
+            found[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, ""), position, author_no, table_no)
     return list(found.values())
 
 

@@ -80,7 +80,7 @@ def _acknowledged_start(tx: Tx, stream: Stream) -> Start:
     records_open = resend_queue.lowest(tx, stream, resend_queue.RECORD) is not None or any(
         items.kind == RECORDS_RESENT for items in resent
     )
-    cursors = [at.cursor] if at.offer_cursor is None else [at.cursor, at.offer_cursor]
+    cursors = list(at.cursors)
     lowest = resend_queue.lowest(tx, stream, resend_queue.EVENT)
     cursors += [] if lowest is None else [lowest - 1]
     cursors += [min(items.positions) - 1 for items in resent if items.kind == EVENTS_RESENT and items.positions]

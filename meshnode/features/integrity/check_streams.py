@@ -85,11 +85,9 @@ def _can_send(tx: Tx, stream: Stream) -> bool:
         return not outbound_stream.frame_sizes(tx, stream)
     staged = outbound_stream.read_staged(tx, stream, outbound)
     outbound_stream.read_frames(tx, stream, staged)
-    events = [outbound.cursor, outbound.offer_cursor or 0]
-    events += [max(each.cursor_after, each.offer_cursor_after or 0) for each in staged]
-    records = [outbound.record_cursor, *(each.record_cursor_after for each in staged)]
-    within_log = max(events) < meta.read_counter(tx, meta.NEXT_POSITION)
-    return within_log and max(records) < meta.read_counter(tx, "next_record_position")
+    states = [outbound, *(outbound.after([each]) for each in staged)]
+    within_log = max(max(each.cursors) for each in states) < meta.read_counter(tx, meta.NEXT_POSITION)
+    return within_log and max(each.record_cursor for each in states) < meta.read_counter(tx, "next_record_position")
 
 
 def _can_receive(tx: Tx, stream: Stream) -> bool:

@@ -14,12 +14,10 @@ from meshnode.limits import EVENT_BYTES
 from meshnode.model.hlc import Hlc, hlc_of_rank, rank_bytes
 from meshnode.model.membership import Membership
 from meshnode.model.origin_keys import may_sign
-from meshnode.model.scope import WILDCARD
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.delivery import backfills, outbound_stream, resend_queue
-from meshnode.store.delivery.backlog import own_number
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import event_log, held, history_requests, watermarks
 from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
@@ -41,7 +39,7 @@ class ItemLookup:
         self._membership = membership
         self._taken = taken  # per table, whether it is still fully replicated
         self._sites = SiteNumbers()
-        self._delivery = _Delivery(tx, stream)
+        self._delivery = PeerDelivery(tx, stream.peer, stream.path)
         numbers = TableNumbers()
         self._entries = [numbers.entry(tx, each.schema, each.name) for each in agreement.tables]
         self._tables: dict[int, ComparedTable | None] = {}
@@ -58,11 +56,11 @@ class ItemLookup:
 
     def _event(self, place: ItemLocation) -> EventName | None:
         found = self._tx.execute(
-            "SELECT site_no, physical, logical, event FROM meshnode_log WHERE position = ?", (place.position,)
+            "SELECT site_no, table_no, physical, logical, event FROM meshnode_log WHERE position = ?", (place.position,)
         ).fetchone()
         if found is None:
             return None
-        site_no, physical, logical, stored = found
+        site_no, table_no, physical, logical, stored = found
         data = stored_events.unpack(stored) if type(stored) is bytes else b""
         try:
             event = event_log.parse(data)
@@ -70,7 +68,7 @@ class ItemLookup:
             site, event_id = self._sites.site_of(self._tx, site_no), blake3_256(data)
             clock = (from_sql(physical), from_sql(logical))
             return EventName(comparison.EVENTS, place.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
-        state = comparison.PENDING if self._delivery.owes(place.position, site_no, self._entries[place.table]) else 0
+        state = 0 if self._delivery.has(place.position, site_no, table_no) else comparison.PENDING
         columns = None if event.columns is None else tuple(event.columns)
         key = event.key_bytes
         return EventName(comparison.EVENTS, place.table, event.site, *event.hlc, event.event_id, key, columns, state)
@@ -178,28 +176,3 @@ class ItemLookup:
         if name.columns is None or state.upsert is None or state.upsert <= rank:
             return False
         return all(each in state.columns and state.columns[each] > rank for each in name.columns)
-
-
-class _Delivery:
-    """Determines from the outbound stream which events are still undelivered."""
-
-    def __init__(self, tx: Tx, stream: Stream) -> None:
-        self._tx, self._stream = tx, stream
-        self._outbound = outbound_stream.read_outbound(tx, stream)
-        staged = outbound_stream.read_staged(tx, stream, self._outbound) if self._outbound else []
-        events = [row.items for row in staged if resend_queue.kind_of(row.items) == resend_queue.EVENT]
-        self._staged = {each for items in events for each in items.positions}
-        self._wanted = [each.wanted for each in backfills.pending(tx, stream)]
-        self._own_no = own_number(tx)
-
-    def owes(self, position: int, site_no: int, entry: TableEntry) -> bool:
-        """Return whether the peer has yet to acknowledge the event at this position."""
-        at = self._outbound
-        if at is None or position in self._staged or resend_queue.contains(self._tx, self._stream, position):
-            return True
-        others = at.cursor if at.offer_cursor is None else at.offer_cursor
-        if position > (at.cursor if site_no == self._own_no else others):
-            return True
-        return any(
-            each.schema in (WILDCARD, entry.schema) and each.name in (WILDCARD, entry.name) for each in self._wanted
-        )

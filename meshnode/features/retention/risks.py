@@ -13,11 +13,10 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.blobs import references
-from meshnode.store.delivery.backlog import backlog
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import queries
-from meshnode.wire.stream_state import PATH
 
 
 def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
@@ -90,22 +89,15 @@ def _recipients(mesh: MeshSnapshot, schema: str, table: str) -> list[bytes]:
 def _unconfirmed(mesh: MeshSnapshot, member: bytes, schema: str, table: str, authors: Iterable[bytes]) -> Iterator[Hlc]:
     """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
     try:
-        wants = offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains
-        stream = backlog(mesh.tx, member, PATH, wants, mesh.now_ms)
+        if not offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains(schema, table):
+            return
+        delivery = PeerDelivery(mesh.tx, member)
+        for author in set(authors) - {member}:
+            told = mesh.told[member].get((author, schema, table))
+            if (first := delivery.first_unconfirmed((author, schema, table), told.hlc if told else ZERO)) is not None:
+                yield first
     except CorruptStateError:
         yield ZERO
-        return
-    if not wants(schema, table):
-        return
-    for author in set(authors) - {member}:
-        told = mesh.told[member].get((author, schema, table))
-        watermark = ZERO if told is None else told.hlc
-        cursor = stream.cursor if author == mesh.own or stream.offer_cursor is None else stream.offer_cursor
-        if stream.backfills:  # the member is waiting for events that it confirmed or skipped before
-            watermark, cursor = ZERO, 0
-        first = clock_ranges.first_after(mesh.tx, (author, schema, table), watermark, after_position=cursor)
-        if first is not None:
-            yield first
 
 
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:

@@ -145,7 +145,7 @@ def _acknowledged(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
         at,
         cursor=max(at.cursor, bundle.cursor),
         record_cursor=max(at.record_cursor, bundle.record_cursor),
-        offer_cursor=None if at.offer_cursor is None else max(at.offer_cursor, bundle.cursor),
+        offer_cursor=max(at.cursors.others, bundle.cursor) if at.offers else None,
     )
 
 
@@ -154,10 +154,10 @@ def events_open(
 ) -> tuple[int, int]:
     """Count the events due to the peer, and the events of other sites whose offer is deferred."""
     policy = policies.read(reads)
-    own_no, others_from = own_number(reads) or _NO_SITE, _others_from(at)
+    own_no = own_number(reads) or _NO_SITE
     oldest_raw = policy.oldest_ms(TableClass.RAW, now_ms) if policy.replicate_raw_ingress else 0
     behind = waiting = 0
-    for after, of_own in ((at.cursor, True), (others_from, False)):
+    for after, of_own in ((at.cursors.own, True), (at.cursors.others, False)):
         for part in event_counts.parts_after(reads, after, own_no, of_author=of_own):
             named = _names(reads, part)
             if named is None:
@@ -168,7 +168,7 @@ def events_open(
                 continue
             bounded = table_class is TableClass.RAW and oldest_raw > 0
             count = _recent(reads, part, after, oldest_raw) if bounded else part.events
-            if at.offer_cursor is not None and author in linked:
+            if at.offers and author in linked:
                 waiting += count
             else:
                 behind += count
@@ -200,11 +200,10 @@ def oldest_after(
     reads: Queryable, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]
 ) -> int | None:
     """Return the physical time of the first event due to the peer, or None if a bounded scan finds none."""
-    own_no, others_from = own_number(reads), _others_from(at)
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
-        (stream.no, own_no, at.cursor, others_from, min(at.cursor, others_from), _OLDEST_SCAN_ROWS),
+        (stream.no, own_number(reads), *at.cursors, min(at.cursors), _OLDEST_SCAN_ROWS),
     )
     return next((from_sql(row[1]) for row in rows if not row[2] and allowed(row[0], row[1])), None)
 
@@ -215,10 +214,6 @@ def own_number(reads: Queryable) -> int | None:
         "SELECT s.no FROM meshnode_meta AS m JOIN meshnode_sites AS s ON s.site = m.value WHERE m.name = 'site'"
     ).fetchone()
     return None if row is None else int(row[0])
-
-
-def _others_from(at: Outbound) -> int:
-    return at.cursor if at.offer_cursor is None else at.offer_cursor
 
 
 def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows) -> int:

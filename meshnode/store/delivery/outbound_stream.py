@@ -7,8 +7,9 @@ never silently reset.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
-from typing import Any, Final, NoReturn
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, NamedTuple, NoReturn
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import DIGEST_BYTES, blake3_256
@@ -56,6 +57,17 @@ class Stream:
         )
 
 
+class Cursors(NamedTuple):
+    """The log positions that a stream has reached, for this node's events and for those of other sites."""
+
+    own: int
+    others: int
+
+    def of(self, *, own: bool) -> int:
+        """Return the position for an event that this node did or did not write."""
+        return self.own if own else self.others
+
+
 @dataclass(frozen=True, slots=True)
 class Outbound:
     """The durable cursor of a stream."""
@@ -68,6 +80,25 @@ class Outbound:
     rewound_ms: int = 0
     replaces: tuple[ReplacedEpoch, ...] = ()
     offer_cursor: int | None = None  # if set, tracks other sites' events, and `cursor` tracks only ours
+
+    @property
+    def offers(self) -> bool:
+        """Whether other sites' events are offered before they are sent (profile §14)."""
+        return self.offer_cursor is not None
+
+    @property
+    def cursors(self) -> Cursors:
+        """The stream's positions, with or without offers."""
+        return Cursors(self.cursor, self.cursor if self.offer_cursor is None else self.offer_cursor)
+
+    def after(self, frames: Sequence[StagedRow]) -> Outbound:
+        """Return the stream with the cursors that it has once these frames are acknowledged."""
+        if not frames:
+            return self
+        last = frames[-1]
+        return replace(
+            self, cursor=last.cursor_after, record_cursor=last.record_cursor_after, offer_cursor=last.offer_cursor_after
+        )
 
 
 @dataclass(frozen=True, slots=True)
