@@ -95,10 +95,11 @@ def test_a_value_that_is_too_large_is_not_kept_twice(bench: Bench) -> None:
 def test_preferring_a_value_that_is_no_longer_stored_is_refused(bench: Bench) -> None:
     write(bench, 1, {"a": "x" * CONFLICT_VALUE_BYTES})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": "y"}), bench.event(2, 2001, {"id": 1}, {"b": "z"})])
+    (conflict,) = ledger(bench)
+    acknowledge(bench.engine.context, conflict.id)
     sweep = compaction(bench.engine.context, "main", "t")
     while sweep.step():
         pass
-    (conflict,) = ledger(bench)
     with pytest.raises(UsageError, match="no longer in the log"):
         resolve(bench.engine.context, conflict.id, conflict.ours.site)
     found = bench.read(check_store, sqlite3, bench.membership.key_of)
