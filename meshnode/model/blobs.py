@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -25,6 +25,7 @@ _ATTACHMENT_PREFIX: Final = "meshnode-attachment:"
 _ATTACHMENT: Final = re.compile(
     _ATTACHMENT_PREFIX + r"([0-9a-f]{64}):(0|[1-9][0-9]{0,10}):([^\x00-\x1f\x7f/\\\ud800-\udfff]*)"
 )
+_ENCODED_ATTACHMENT: Final = re.compile(_ATTACHMENT_PREFIX.encode() + rb"([0-9a-f]{64}):([0-9]{1,11}):")
 _SIZE_BYTES: Final = 8
 _PACKED_BYTES: Final = 1 + _SIZE_BYTES + DIGEST_BYTES
 _EXTENSION_CODE: Final = 1  # of a large value in MessagePack
@@ -149,6 +150,16 @@ def reference_in(value: object) -> LargeValue | Attachment | None:
     if type(value) is str:
         return Attachment.parse(value) if value.startswith(_ATTACHMENT_PREFIX) else None
     return value if type(value) is LargeValue else None
+
+
+def blobs_in(values: Iterable[object]) -> set[Blob]:
+    """Return the blobs that these cells refer to."""
+    return {blob_of(found) for found in map(reference_in, values) if found is not None}
+
+
+def attachments_in(encoded: bytes) -> set[Blob]:
+    """Return the attachments that CBOR or MessagePack data may describe, without decoding it."""
+    return {Blob(bytes.fromhex(hash_.decode()), int(size)) for hash_, size in _ENCODED_ATTACHMENT.findall(encoded)}
 
 
 def encode_references(columns: Mapping[str, Any]) -> dict[str, Any]:

@@ -58,7 +58,7 @@ _LINKS: Final = {
     "too-many-peers",
     "twin",
 }
-_BLOBS: Final = {"blob-damaged", "blob-invalid", "blob-no-room", "blob-unsupported"}
+_BLOBS: Final = {"blob-damaged", "blob-invalid", "blob-lost", "blob-no-room", "blob-unsupported"}
 _NODE: Final = {"config-refused", "incarnation", "joined", "pairing-refused"}
 
 NOTICE_KINDS: Final = frozenset(_EVENTS | _ROWS | _LINKS | _BLOBS | _NODE)

@@ -288,7 +288,7 @@ class Node(LocalNode):
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
         work = {
-            "meshnode-house": run_maintenance(storage),
+            "meshnode-house": run_maintenance(storage, lambda tx: self._mesh.snapshot(tx, {})),
             "meshnode-purges": follow_purges(storage, lambda: runtime.peers.ask(), lambda: runtime.peers.log_grew()),
             "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.adoption.follow(),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 from meshnode.codec import cbor
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
@@ -46,15 +46,6 @@ class Conflict:
     watched: bool
     recorded_ms: int
     change: int = 0
-
-
-class OpenPair(NamedTuple):
-    """The events of an open conflict, without their values."""
-
-    table_no: int
-    key_bytes: bytes
-    column: str | None
-    ranks: tuple[Rank, Rank]
 
 
 def add(tx: Tx, conflict: Conflict) -> bool:
@@ -117,18 +108,6 @@ def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     """Yield the table number and key of each row with a watched conflict."""
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1")
-
-
-def open_with_blobs(tx: Queryable, *, missing: bool) -> list[OpenPair]:
-    """Return the open conflicts of the rows that have blobs, or only of those that have a `missing` one."""
-    rows = tx.execute(
-        "SELECT table_no, key, column_name, ours, theirs FROM meshnode_conflicts AS conflict"
-        " WHERE watched = 1 AND status = 'open' AND EXISTS ("
-        "  SELECT 1 FROM meshnode_blob_refs AS ref CROSS JOIN meshnode_blobs AS blob ON blob.no = blob_no"
-        "  WHERE ref.table_no = conflict.table_no AND ref.key = conflict.key AND missing >= ?)",
-        (int(missing),),
-    )
-    return [OpenPair(table_no, key, column, (ours, theirs)) for table_no, key, column, ours, theirs in rows]
 
 
 def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:

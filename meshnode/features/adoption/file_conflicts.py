@@ -14,6 +14,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Status
 from meshnode.model.hlc import Hlc, Rank, rank_bytes
+from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import RowId
@@ -177,6 +178,7 @@ def _save(tx: Tx, conflict_id: bytes, row: RowId, status: Status, active: int, n
         "INSERT OR REPLACE INTO meshnode_file_conflicts VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
         (conflict_id, *row, status.value, active, _next_change(tx), now_ms, _encode(detail)),
     )
+    tx.blobs_touched |= references.of_row_exist(tx, *row, missing=True)  # a conflict's content is always downloaded
 
 
 def _select(tx: Tx, where: str, *values: Any) -> list[FileConflict]:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import MeshError, ProtocolError, TransportError
 from meshnode.features.blobs.confirmation import confirm_blobs
@@ -17,17 +18,20 @@ from meshnode.features.blobs.outgoing import unconfirmed
 from meshnode.features.blobs.pacing import Pacer
 from meshnode.features.blobs.server import BlobServer
 from meshnode.features.blobs.streams import Requester
-from meshnode.features.blobs.wanted import UNAVAILABLE, wanted_blobs
+from meshnode.features.blobs.wanted import LOST, UNAVAILABLE, only_for_conflicts, wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import content
+from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURE_BLOBS
 
 UNSUPPORTED: Final = "blob-unsupported"
+CONFLICT_VALUE_LOST: Final = "blob-lost"
 UNAVAILABLE_AFTER_S: Final = 5.0  # how long a blob may have no source before it counts as unavailable
 FIRST_RETRY_S: Final = 0.02
 LONGEST_RETRY_S: Final = 2.0
@@ -118,8 +122,10 @@ class BlobExchange:
             await self._storage.changed.until(partial(self._differs_from, version))
 
     async def _mark_unavailable(self) -> bool:
-        """Record which blobs no connected peer can supply. Return whether any others are wanted."""
-        hopeful = [each.blob for each in await self._storage.read(wanted_blobs) if not each.problem]
+        """Record which blobs no connected peer can supply. Return whether any are still wanted."""
+        wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem != LOST]
+        await self._mark_lost([each for each in wanted if each.problem])
+        hopeful = [each.blob for each in wanted if not each.problem]
         now = asyncio.get_running_loop().time()
         self._sourceless = {
             blob: self._sourceless.get(blob, now)
@@ -128,7 +134,18 @@ class BlobExchange:
         }
         if overdue := [blob for blob, since in self._sourceless.items() if now - since >= UNAVAILABLE_AFTER_S]:
             await self._storage.transact(lambda _context, tx: content.set_problem(tx, overdue, UNAVAILABLE))
-        return bool(hopeful)
+        return bool(wanted)
+
+    async def _mark_lost(self, stalled: list[StoredBlob]) -> None:
+        """Give up the blobs of conflicts that every member lacks, so that `wait` ends."""
+        context = self._storage.engine.context
+        lacking = {fetcher.peer: fetcher.lacking for fetcher in self._fetchers}
+        others = [
+            each.site for each in context.membership.members() if each.cutoff is None and each.site != context.site
+        ]
+        nowhere = [each for each in stalled if all(each.blob in lacking.get(site, ()) for site in others)]
+        if nowhere and (lost := await self._storage.read(lambda tx: only_for_conflicts(tx, nowhere))):
+            await self._storage.transact(partial(_record_lost, lost))
 
     async def _warn_unsupported(self, peer: bytes, offered: PeerFilter) -> None:
         """Record a notice once there is a blob that this peer would receive if it could."""
@@ -142,6 +159,13 @@ class BlobExchange:
             "in their place: upgrade it, and they will arrive"
         )
         await self._storage.transact(lambda context, tx: context.record_notice(tx, UNSUPPORTED, peer, text), peer)
+
+
+def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
+    if content.set_problem(tx, blobs, LOST):
+        text = "no member has the content of a value in an open conflict, so only the other value can be chosen"
+        context.record_notice(tx, CONFLICT_VALUE_LOST, None, text)
+        tx.blobs_touched = True
 
 
 async def _recovering(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:

@@ -31,8 +31,10 @@ class BlobFetcher:
     def __init__(self, storage: Storage, peer: bytes, requester: Requester, claimed: set[Blob]) -> None:
         self.available: set[Blob] = set()
         """The wanted blobs that the peer can supply."""
+        self.lacking: set[Blob] = set()
+        """The wanted blobs that the peer has said it cannot supply."""
         self._storage = storage
-        self._peer = peer
+        self.peer = peer
         self._requester = requester
         self._claimed = claimed
         self._distrusted: dict[Blob, float] = {}  # until this time of the event loop
@@ -49,11 +51,13 @@ class BlobFetcher:
         wanted, self._reserved = await self._storage.read(_plan)
         candidates = [blob for blob in wanted if blob not in self._distrusted]
         self.available.intersection_update(candidates)
+        self.lacking.intersection_update(candidates)
         for start in range(0, len(candidates), BLOBS_PER_QUESTION):
             page = candidates[start : start + BLOBS_PER_QUESTION]
             answers = zip(page, await self._requester.ask(page), strict=True)
             served = [blob for blob, holding in answers if Holding.SERVES in holding]
             self.available = self.available.difference(page).union(served)
+            self.lacking = self.lacking.union(page).difference(served)
             for blob in served:
                 if self._is_outdated():
                     return True
@@ -77,7 +81,7 @@ class BlobFetcher:
                 self.available.discard(blob)
             elif problem == parts.NO_ROOM_PROBLEM:
                 return  # already recorded, and a full device retries every blob in every round
-            await self._storage.transact(partial(parts.record_failure, self._peer, blob, error), self._peer)
+            await self._storage.transact(partial(parts.record_failure, self.peer, blob, error), self.peer)
         finally:
             self._claimed.discard(blob)
 
@@ -111,7 +115,7 @@ class BlobFetcher:
 
     async def _store(self, blob: Blob, part: int, data: bytes) -> None:
         async with self._writing:
-            await write_part_untrusted(self._storage, self._peer, blob, part, data)
+            await write_part_untrusted(self._storage, self.peer, blob, part, data)
 
 
 def _plan(tx: Tx) -> tuple[dict[Blob, str], frozenset[int]]:

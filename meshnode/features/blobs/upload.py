@@ -9,12 +9,13 @@ from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, TypeAlias, cast
 
 from meshnode.errors import MeshError, UsageError, reason_of
+from meshnode.features.blobs import garbage
 from meshnode.features.blobs.chunk_writes import write_chunk
 from meshnode.features.blobs.parts import check_disk
 from meshnode.limits import ATTACHMENT_BYTES, BLOB_CHUNK_BYTES
 from meshnode.model.blobs import Blob
 from meshnode.runtime.storage import Storage
-from meshnode.store.blobs import garbage, settings, uploads
+from meshnode.store.blobs import settings, uploads
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # read-only commands do not load the engine

@@ -18,6 +18,7 @@ from meshnode.store.tables import row_states
 from meshnode.store.tables.value_lookup import lookup_values
 
 UNAVAILABLE: Final = "no connected member has the content, and members that download on demand do not relay it"
+LOST: Final = "no member has the content any more"
 
 
 def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool = False) -> list[StoredBlob]:
@@ -51,13 +52,26 @@ def replicated_tables(tx: Tx) -> list[TableEntry]:
 
 
 def needed_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
-    """Return the wanted blobs, without those that cannot be had and that only history refers to."""
+    """Return the wanted blobs, without those that cannot be had and that only history refers to.
+
+    A conflict's blob counts until every member has said that it lacks the content.
+    """
     return _needed(tx, wanted_blobs(tx, only))
 
 
 def _needed(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
     needs = RowNeeds(tx)
-    return [each for each in wanted if not each.problem or needs.includes(each)]
+    return [
+        each
+        for each in wanted
+        if not each.problem or (needs.is_row_value(each) if each.problem == LOST else needs.includes(each))
+    ]
+
+
+def only_for_conflicts(tx: Tx, blobs: Sequence[StoredBlob]) -> list[Blob]:
+    """Return those of the missing blobs that an open conflict needs, and no row does."""
+    needs = RowNeeds(tx)
+    return [each.blob for each in blobs if needs.includes(each) and not needs.is_row_value(each)]
 
 
 def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:

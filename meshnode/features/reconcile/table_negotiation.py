@@ -60,7 +60,7 @@ def advertise_tables(
     """
     replicated, numbers = ReplicatedTables(tx, offered), TableNumbers()
     if only is not None:
-        entries = [numbers.entry(tx, *only)]
+        entries = [numbers.named(tx, *only)]
         if entries[0].no is None:
             raise NotFoundError(f"unknown table {entries[0].text!r}: see `meshnode table list`")
         if not replicated.whole(entries[0]):

@@ -23,6 +23,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.delivery.outbox import reopen
 from meshnode.errors import NotFoundError, StoreError, UsageError
+from meshnode.features.blobs import garbage
 from meshnode.features.retention import erasure_store
 from meshnode.features.retention.vacuum import vacuum
 from meshnode.merge.rows import RowFold, RowState
@@ -31,7 +32,7 @@ from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
 from meshnode.model.origin_keys import ORIGIN, without_origin
 from meshnode.model.tokens import is_internal, without_internal
-from meshnode.store.blobs import garbage, waiting_rows
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx

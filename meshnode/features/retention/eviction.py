@@ -1,9 +1,10 @@
 """Eviction, rehydration and compaction of a table's history (profile §5.5, §5.6; SSP/1 §13.4, §13.5).
 
 **Eviction** sets the horizon at once, then removes older events in small transactions; `pending` resumes it after an
-interruption. Each row's winning events are kept for new members unless `everything` is set. Those of a withheld row are
-always kept, because its values exist nowhere else. Row values and clocks are never removed, but a row that lost its
-winners and is later withheld returns without their values (reported as `partial`).
+interruption. Each row's winning events are kept for new members unless `everything` is set. They are always kept for a
+withheld row, and for a deleted row that a conflict may bring back, because its values exist nowhere else. Row values
+and clocks are never removed, but a row that lost its winners and is later withheld returns without their values
+(reported as `partial`).
 
 **Rehydration** drops the horizon and requests the table from every peer. Retained events below the old horizon are
 applied again: a table or column recreated since then lacks them, and a peer's copy would be dropped as a duplicate.
@@ -15,6 +16,8 @@ that resends its whole log brings compacted events back, which is harmless.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from meshnode.engine.apply.rebuild import drop_horizon
 from meshnode.engine.core.context import Context
@@ -30,11 +33,19 @@ from meshnode.store.sqlite.id_maps import TableEntry
 
 
 def evict(
-    context: Context, schema: str, name: str, horizon: Hlc, *, everything: bool = False, warning: str = ""
+    context: Context,
+    schema: str,
+    name: str,
+    horizon: Hlc,
+    *,
+    everything: bool = False,
+    warning: str = "",
+    unconfirmed: Hlc | None = None,
 ) -> Sweep:
     """Set the table's horizon and return the sweep that removes the events below it.
 
-    `warning` is recorded as a notice together with the horizon, so that a crash cannot lose it.
+    `warning` is recorded as a notice together with the horizon, so that a crash cannot lose it. `unconfirmed` is as
+    in `compaction`.
     """
     with context.transaction() as tx:
         entry = _registered(context, tx, schema, name)
@@ -49,15 +60,17 @@ def evict(
         pending_evictions.start(tx, context.tables.number(tx, entry), everything=everything)
         if warning:
             context.record_notice(tx, "evicted-unconfirmed", None, warning, table=entry.text)
-        return _eviction(context, entry, everything=everything)
+        return _eviction(context, entry, unconfirmed, everything=everything)
 
 
-def pending(context: Context) -> list[tuple[TableEntry, Sweep]]:
-    """Return the unfinished evictions."""
+def pending(
+    context: Context, unconfirmed: Callable[[Tx, TableEntry], Hlc | None] = lambda _tx, _entry: None
+) -> list[tuple[TableEntry, Sweep]]:
+    """Return the unfinished evictions. `unconfirmed` gives each table's argument to `evict`."""
     with context.transaction() as tx:
         unfinished = pending_evictions.pending(tx)
         return [
-            (entry, _eviction(context, entry, everything=unfinished[entry.no]))
+            (entry, _eviction(context, entry, unconfirmed(tx, entry), everything=unfinished[entry.no]))
             for entry in context.tables.registered(tx)
             if entry.no is not None and entry.no in unfinished
         ]
@@ -96,17 +109,19 @@ def rehydrate(context: Context, schema: str, name: str) -> int:
         return request_table_history(context, tx, entry)
 
 
-def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep:
+def _eviction(context: Context, entry: TableEntry, unconfirmed: Hlc | None, *, everything: bool) -> Sweep:
     horizon = entry.horizon  # a later horizon gets its own sweep
 
     def choose(event: Event, row: Row) -> bool:
         # A blob is kept, and served to peers, only while an event refers to it.
-        keeps = row.needed and (row.withheld or not everything or bool(event.referring))
+        keeps = row.needed and (row.only_in_log or not everything or bool(event.referring))
         return event.hlc < min(horizon, entry.horizon) and not keeps
 
     assert entry.no is not None
     erased_ms = horizon.physical if everything else 0
-    return Sweep(context, entry.no, choose, removed_ranges.EVICTED, until_ms=horizon.physical, erased_ms=erased_ms)
+    return Sweep(
+        context, entry.no, choose, removed_ranges.EVICTED, unconfirmed, until_ms=horizon.physical, erased_ms=erased_ms
+    )
 
 
 def _registered(context: Context, tx: Tx, schema: str, name: str) -> TableEntry:

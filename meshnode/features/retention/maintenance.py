@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import RetentionReport, parse_table, table_text
 from meshnode.engine.members import refetch
 from meshnode.errors import MeshError
+from meshnode.features.blobs import garbage
 from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.features.retention import disk_space, eviction, risks
 from meshnode.features.retention.erasure import resume_erasure
@@ -21,9 +22,9 @@ from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage, wall_ms
-from meshnode.store.blobs import garbage
 from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
@@ -31,14 +32,14 @@ RETRY_S = 5.0
 COLLECT_S = 60.0  # time between looks for blobs that a purge or an abandoned attachment left
 
 
-async def run_maintenance(storage: Storage) -> None:
+async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
     """Finish interrupted erasures and evictions, then retry due erasures and collect blobs until cancelled.
 
     The periodic read also lets an idle node notice the application's schema changes.
     """
     loop = asyncio.get_running_loop()
     await finish_erasure(storage)
-    await finish_evictions(storage)
+    await finish_evictions(storage, read_mesh)
     retry_at = collect_at = loop.time()
     while True:
         await asyncio.sleep(SCHEMA_POLL_S)
@@ -92,16 +93,18 @@ async def evict(
     schema, name = parse_table(table)
     horizon = Hlc(before_ms, 0)
 
-    def assess(tx: Tx) -> tuple[list[str], str]:
-        mesh = read_mesh(tx)
-        sites = risks.members_lacking(mesh, schema, name, horizon)
-        warning = risks.eviction_warning(mesh, table_text(schema, name), sites) if sites else ""
-        return [mesh.name_of(site) for site in sites], warning
+    def assess(tx: Tx) -> tuple[list[str], str, Hlc | None]:
+        mesh, entry = read_mesh(tx), TableNumbers().named(tx, schema, name)
+        sites = risks.members_lacking(mesh, entry, horizon) if everything else []
+        warning = risks.eviction_warning(mesh, entry.text, sites) if sites else ""
+        return [mesh.name_of(site) for site in sites], warning, risks.first_unconfirmed(mesh, entry)
 
-    lacking, warning = await storage.read(assess) if everything else ([], "")
+    lacking, warning, unconfirmed = await storage.read(assess)
     size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
     sweep = await storage.write(
-        lambda engine: eviction.evict(engine.context, schema, name, horizon, everything=everything, warning=warning)
+        lambda engine: eviction.evict(
+            engine.context, schema, name, horizon, everything=everything, warning=warning, unconfirmed=unconfirmed
+        )
     )
     await _reclaim(storage, schema, name, sweep)
     report = await _shrink(storage, [(schema, name)], [sweep], size_before)
@@ -109,10 +112,14 @@ async def evict(
     return replace(report, horizon=(before_ms, 0), lacking=lacking, warnings=warnings)
 
 
-async def finish_evictions(storage: Storage) -> None:
+async def finish_evictions(storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot]) -> None:
     """Finish the evictions that an earlier run left incomplete."""
+
+    def unconfirmed(tx: Tx, entry: TableEntry) -> Hlc | None:
+        return risks.first_unconfirmed(read_mesh(tx), entry)
+
     try:
-        for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context)):
+        for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context, unconfirmed)):
             await _reclaim(storage, entry.schema, entry.name, sweep)
             await _shrink(storage, [(entry.schema, entry.name)], [sweep])
     except MeshError as error:
@@ -137,7 +144,9 @@ async def compact_table(
     is_cancelled: Callable[[], bool] = lambda: False,
 ) -> Sweep:
     """Remove a table's superseded events, or only those that were already superseded at `before_ms`."""
-    unconfirmed = await storage.read(lambda tx: risks.first_unconfirmed(read_mesh(tx), schema, name))
+    unconfirmed = await storage.read(
+        lambda tx: risks.first_unconfirmed(read_mesh(tx), TableNumbers().named(tx, schema, name))
+    )
     sweep = await storage.write(
         lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed, before_ms)
     )

@@ -14,8 +14,9 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import deleted_values
 from meshnode.store.tables.affinity import acceptance
+from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.store.tables.eligibility import open_replicated_table
-from meshnode.store.tables.whole_rows import WholeRows, has_delete_conflict, is_whole
+from meshnode.store.tables.whole_rows import WholeRows, is_whole
 
 
 class NeededEvents:
@@ -51,13 +52,20 @@ class NeededByRow:
     """
 
     def __init__(
-        self, tx: Tx, entry: TableEntry, site: bytes, unconfirmed: Hlc | None, keeps_values: Callable[[bytes], bool]
+        self,
+        tx: Tx,
+        entry: TableEntry,
+        site: bytes,
+        conflicts: ConflictNeeds,
+        unconfirmed: Hlc | None,
+        keeps_values: Callable[[bytes], bool],
     ) -> None:
         assert entry.no is not None
         self._tx = tx
         self._entry = entry
         self._table_no = entry.no
         self._site = site
+        self._conflicts = conflicts
         self._unconfirmed = unconfirmed
         self._keeps_values = keeps_values
         self._table = open_replicated_table(tx, entry)
@@ -66,7 +74,7 @@ class NeededByRow:
         """Return the filter for a row in this state."""
         if state.tombstone is None:
             return NeededEvents()
-        restorable, insert = has_delete_conflict(self._tx, self._table_no, key), None
+        restorable, insert = self._conflicts.restores((self._table_no, key)), None
         if not state.exists:
             restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)
         elif not (isinstance(self._table, str) or is_whole(state, self._table.columns)):

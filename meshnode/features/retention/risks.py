@@ -16,6 +16,7 @@ from meshnode.store.blobs import references
 from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import queries
 
 
@@ -64,30 +65,29 @@ def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: 
     )
 
 
-def members_lacking(mesh: MeshSnapshot, schema: str, table: str, horizon: Hlc) -> list[bytes]:
+def members_lacking(mesh: MeshSnapshot, table: TableEntry, horizon: Hlc) -> list[bytes]:
     """Return the members that replicate the table and have not confirmed all of its events below `horizon`."""
     return [
         member
-        for member in _recipients(mesh, schema, table)
-        if any(first < horizon for first in _unconfirmed(mesh, member, schema, table, mesh.membership.by_site))
+        for member in _recipients(mesh, table)
+        if any(first < horizon for first in _unconfirmed(mesh, member, table, mesh.membership.by_site))
     ]
 
 
-def first_unconfirmed(mesh: MeshSnapshot, schema: str, table: str) -> Hlc | None:
+def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
     """Return the clock of this device's first event in the table that a member has not confirmed, or None."""
-    members = _recipients(mesh, schema, table)
-    return min(
-        (first for each in members for first in _unconfirmed(mesh, each, schema, table, [mesh.own])), default=None
-    )
+    members = _recipients(mesh, table)
+    return min((first for each in members for first in _unconfirmed(mesh, each, table, [mesh.own])), default=None)
 
 
-def _recipients(mesh: MeshSnapshot, schema: str, table: str) -> list[bytes]:
-    is_sent = mesh.policy.days(mesh.class_of(schema, table))
+def _recipients(mesh: MeshSnapshot, table: TableEntry) -> list[bytes]:
+    is_sent = mesh.policy.days(table.table_class)
     return [each.site for each in mesh.others() if is_sent and each.cutoff is None]
 
 
-def _unconfirmed(mesh: MeshSnapshot, member: bytes, schema: str, table: str, authors: Iterable[bytes]) -> Iterator[Hlc]:
+def _unconfirmed(mesh: MeshSnapshot, member: bytes, entry: TableEntry, authors: Iterable[bytes]) -> Iterator[Hlc]:
     """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
+    schema, table = entry.schema, entry.name
     try:
         if not offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains(schema, table):
             return

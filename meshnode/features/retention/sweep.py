@@ -7,18 +7,17 @@ skipped. An interrupted sweep leaves the log consistent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.features.clock.future_data import doubtful_above
-from meshnode.features.retention.conflict_events import ConflictEvents
-from meshnode.features.retention.conflict_rows import ConflictRows
 from meshnode.features.retention.needed_events import NeededByRow, RowFilter
+from meshnode.features.retention.unconfirmed_content import UnconfirmedContent
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
@@ -33,6 +32,7 @@ from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
+from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.store.tables.value_lookup import waiting_events
 
 SCAN_ROWS: Final = 4096  # log rows per transaction
@@ -44,11 +44,18 @@ class Row:
     """Facts about an event's row that a `Choice` can use."""
 
     needed: bool  # a future state of the row, or restoring it after a delete, may depend on this event
-    withheld: bool  # the row is withheld or waits for content, so its values exist only in the log
+    only_in_log: bool  # the row is withheld, waits for content, or is deleted and a conflict may bring it back
 
 
 Choice = Callable[[Event, Row], bool]
 """Decides whether to remove an event."""
+
+
+class _Removal(NamedTuple):
+    site: bytes
+    hlc: Hlc
+    size: int
+    gap: Gap
 
 
 class Sweep:
@@ -80,7 +87,7 @@ class Sweep:
         self._expected: tuple[AuthorSum, ...] | None = None  # the table's events before the first removal
         self._until_ms = until_ms
         self._before_ms = before_ms
-        self._conflict_rows = ConflictRows(context)
+        self._conflicts: ConflictNeeds | None = None
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None once grouping is complete
@@ -129,15 +136,14 @@ class Sweep:
             self._generation = self._context.generation
             self._needed.clear()
         places = self._gathered.after(tx, self._place, BATCH_EVENTS)
-        withheld: dict[bytes, bool] = {}
-        chosen: dict[int, int] = {}  # position to size
-        clocks: dict[int, tuple[bytes, Hlc]] = {}
-        gaps: dict[int, Gap] = {}
+        current: tuple[bytes, bool, set[Rank]] | None = None  # a row's key, `only_in_log`, and its conflicts' events
+        chosen: dict[int, _Removal] = {}  # by position
         limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
-        conflicts, waiting = ConflictEvents(self._context, tx, entry), waiting_rows.keys(tx, self._table_no)
-        keeps_values = partial(self._keeps_values, tx, conflicts)
-        filters = NeededByRow(tx, entry, self._context.site, self._unconfirmed, keeps_values)
+        conflicts = self._conflicts = self._conflicts.in_transaction(tx) if self._conflicts else ConflictNeeds(tx)
+        content, waiting = UnconfirmedContent(self._context, tx, entry), waiting_rows.keys(tx, self._table_no)
+        keeps_values = partial(self._keeps_values, tx, conflicts, content)
+        filters = NeededByRow(tx, entry, self._context.site, conflicts, self._unconfirmed, keeps_values)
         for place in self._to_end_of_deleted_row(tx, places):
             data = event_log.read_at(tx, place.position)
             if data is None:
@@ -146,29 +152,29 @@ class Sweep:
             if not self._takes_part(event, limit):
                 continue
             key = event.key_bytes
-            if key not in withheld:
+            if current is None or current[0] != key:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
-                withheld = {key: reason is not None or key in waiting}
                 self._in_deleted_row = state.tombstone is not None
+                restorable = self._in_deleted_row and conflicts.restores((self._table_no, key))
+                current = (
+                    key,
+                    reason is not None or key in waiting or restorable,
+                    conflicts.events((self._table_no, key)),
+                )
             if key not in self._needed:
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
-                self._needed[key] = RowFilter(filters, key, state, unmerged), conflicts.possible_elsewhere(key)
-            row, contested = self._needed[key]
+                self._needed[key] = RowFilter(filters, key, state, unmerged), content.events(key)
+            (row, unconfirmed), (_, only_in_log, contested) = self._needed[key], current
             needed, unneeded, outcome = row.examine(event)
-            if event.rank in contested or event.rank in conflicts.recorded_here(key):
+            if event.rank in contested or event.rank in unconfirmed:
                 continue
-            if unneeded and self._choice(event, Row(needed=False, withheld=withheld[key])):
+            if unneeded and self._choice(event, Row(needed=False, only_in_log=only_in_log)):
                 references.release(tx, place.position, unneeded)
-            if self._choice(event, Row(needed, withheld[key])):
-                gaps[place.position] = self._gap(event, outcome, needed=needed)
-                chosen[place.position] = len(data)
-                clocks[place.position] = event.site, event.hlc
-        # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
-        gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
-        if gone:
-            self._record_gaps(tx, entry, [gaps[position] for position in gone])
-        self._drop(tx, gone, [clocks[position] for position in gone])
-        return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
+            if self._choice(event, Row(needed, only_in_log)):
+                gap = self._gap(event, outcome, needed=needed)
+                chosen[place.position] = _Removal(event.site, event.hlc, len(data), gap)
+        gone = self._drop(tx, entry, chosen)
+        return len(places) == BATCH_EVENTS, len(gone), sum(each.size for each in gone)
 
     def _to_end_of_deleted_row(self, tx: Tx, places: Sequence[RowIndexEntry]) -> Iterator[RowIndexEntry]:
         """Move through these places and the rest of a deleted row, so that an interruption leaves no part of it."""
@@ -182,16 +188,15 @@ class Sweep:
             following = self._gathered.after(tx, self._place, BATCH_EVENTS) if self._in_deleted_row else []
             places = [place for place in following if place.row == self._place.row]
 
-    def _keeps_values(self, tx: Tx, conflicts: ConflictEvents, key: bytes) -> bool:
-        """Return whether a deleted row keeps its last values: a conflict needs them, or one of its writes stays.
+    def _keeps_values(self, tx: Tx, conflicts: ConflictNeeds, content: UnconfirmedContent, key: bytes) -> bool:
+        """Return whether a deleted row keeps its last values because one of its writes stays.
 
         That write alone would pass for the whole row (`store/tables/deleted_values.py`).
         """
         writes = {at: each for at, each in event_log.of_row(tx, self._table_no, key) if each.columns is not None}
         return bool(writes) and (
-            self._conflict_rows.includes(tx, (self._table_no, key))
-            or any(each.hlc.physical >= self._until_ms for each in writes.values())
-            or bool(conflicts.recorded_here(key) or conflicts.possible_elsewhere(key))
+            any(each.hlc.physical >= self._until_ms for each in writes.values())
+            or bool(conflicts.events((self._table_no, key)) or content.events(key))
             or bool(resend_queue.pending_among(tx, list(writes)))
         )
 
@@ -210,8 +215,13 @@ class Sweep:
     def _waiting_events(self, tx: Tx, key: bytes) -> list[Event]:
         return list(filter(self._applies, waiting_events(tx, self._context.sites, self._table_no, key)))
 
-    def _drop(self, tx: Tx, gone: list[int], removed: list[tuple[bytes, Hlc]]) -> None:
-        """Remove the events at these positions. `removed` holds the author and HLC of each."""
+    def _drop(self, tx: Tx, entry: TableEntry, chosen: Mapping[int, _Removal]) -> list[_Removal]:
+        """Remove the events at these positions, and return those that were removed."""
+        # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
+        gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
+        if gone:
+            self._record_gaps(tx, entry, [chosen[position].gap for position in gone])
+        removed = [(chosen[position].site, chosen[position].hlc) for position in gone]
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
         replay_bounds.record_removed(tx, self._context.site, removed)
@@ -219,6 +229,7 @@ class Sweep:
         for stream in outbound_stream.streams(tx) if gone else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
+        return [chosen[position] for position in gone]
 
     def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
         """Tell the members before the first removal, and record the gaps that the next one leaves."""

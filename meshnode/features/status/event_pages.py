@@ -21,6 +21,7 @@ from meshnode.store.log import event_log, removed_ranges, search
 from meshnode.store.log.search import Entry, LogFilter
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableNumbers
 
 PAGE_BYTES: Final = 1 * MIB  # event bytes per page; hex encoding doubles this
 _VERDICT_OF: Final = dict(zip((event_log.APPLIED, event_log.HELD, event_log.UNRESOLVED), VERDICTS, strict=True))
@@ -61,10 +62,10 @@ def _log_filter(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
 
 
 def _table_no(tx: Tx, table: str) -> int:
-    row = tx.execute("SELECT no FROM meshnode_tables WHERE schema = ? AND name = ?", parse_table(table)).fetchone()
-    if row is None:
+    number = TableNumbers().named(tx, *parse_table(table)).no
+    if number is None:
         raise NotFoundError(f"this node has no events for table {quoted(table)}")
-    return int(row[0])
+    return number
 
 
 def _site_no(tx: Tx, site: bytes) -> int:

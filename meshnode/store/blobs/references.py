@@ -88,7 +88,10 @@ def largest_value(tx: Tx, table_no: int, key: bytes) -> int:
     return int(tx.execute(sql, (table_no, key)).fetchone()[0] or 0)
 
 
-def of_row_exist(tx: Tx, table_no: int, key: bytes) -> bool:
-    """Return whether any event of a row refers to a blob."""
-    sql = "SELECT 1 FROM meshnode_blob_refs WHERE table_no = ? AND key = ? LIMIT 1"
-    return tx.execute(sql, (table_no, key)).fetchone() is not None
+def of_row_exist(tx: Tx, table_no: int, key: bytes, *, missing: bool = False) -> bool:
+    """Return whether any event of a row refers to a blob, or with `missing` to one that the store lacks."""
+    sql = (
+        "SELECT 1 FROM meshnode_blob_refs CROSS JOIN meshnode_blobs ON no = blob_no"
+        " WHERE table_no = ? AND key = ? AND missing >= ? LIMIT 1"
+    )
+    return tx.execute(sql, (table_no, key, int(missing))).fetchone() is not None

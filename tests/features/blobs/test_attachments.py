@@ -9,12 +9,11 @@ from support.command import meshnode
 
 from meshnode import Attachment, BehindError, Node, NoRoomError, NotFoundError, UsageError
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.features.blobs import outgoing, upload
+from meshnode.features.blobs import garbage, outgoing, upload
 from meshnode.limits import MIB, UNUSED_ATTACHMENT_MS
 from meshnode.model.blobs import blob_of
 from meshnode.model.scope import Scope
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.blobs import garbage
 from meshnode.testing import LocalMesh
 
 

@@ -1,7 +1,7 @@
 """The content that an open conflict needs outlasts retention on every device."""
 
 import pytest
-from support.blobs import Note, chunks, data, eventually, later_than, notes, read, rows_wait
+from support.blobs import Note, chunks, data, eventually, later_than, notes, notice_kinds, read, rows_wait
 
 from meshnode import BehindError
 from meshnode.features.blobs import outgoing
@@ -84,6 +84,57 @@ async def test_a_value_that_was_replaced_before_it_arrived_can_be_chosen(drop, w
         assert await chunks(a) == 2
         await choose_author(mesh)
         assert await ours.get("1") == Note("1", "first", data(1))
+
+
+async def overwrite_while_away(mesh):
+    """Let b overwrite a value that it lacks, while a replaces that value too."""
+    _, b = mesh
+    ours, theirs = await stall(mesh, data=data(1))
+    await mesh.partition(b)
+    await theirs.patch("1", data=b"mine")
+    await ours.patch("1", data=b"replaced")
+    return ours
+
+
+@pytest.mark.parametrize("drop", [compact, evict, limit_history])
+async def test_a_value_is_kept_for_an_absent_member_that_has_not_confirmed_it(drop):
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        await overwrite_while_away(mesh)
+        await drop(a)
+        assert await chunks(a) == 2
+        await b.set_config({"blob_quota_mib": 0})
+        await mesh.heal()
+        await mesh.wait_synced()
+        conflicts = await b.conflicts(everything=True)
+        assert data(1) in [each.theirs.value for each in conflicts]
+
+
+async def test_a_value_is_not_kept_for_an_absent_member_that_never_heard_of_it():
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        ours, _ = await notes(a, b)
+        await mesh.wait_synced()
+        await mesh.partition(b)
+        await ours.upsert(Note("1", data=data(1)))
+        await ours.patch("1", data=b"replaced")
+        await a.compact()
+        assert await chunks(a) == 0
+
+
+async def test_wait_ends_with_a_notice_when_no_member_has_the_content_of_a_conflict():
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        _, theirs = await stall(mesh, data=data(1))
+        await theirs.patch("1", data=b"mine")
+        await rows_wait(b, 0)
+        await exchanged_events(a, b)
+        await a.storage.transact(lambda _, tx: tx.execute("DELETE FROM meshnode_blob_refs"))  # as older releases did
+        await b.set_config({"blob_quota_mib": 0})
+        await b.wait_synced()
+        assert "blob-lost" in await notice_kinds(b)
+        (conflict,) = await b.conflicts()
+        assert (conflict.ours.kept, conflict.theirs.kept) == (True, False)
 
 
 async def test_wait_covers_the_content_of_a_conflict_until_it_is_closed():

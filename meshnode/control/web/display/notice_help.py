@@ -81,6 +81,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "blob-invalid": NoticeHelp(
         "A member sent wrong content", "It was discarded. If this recurs, run `meshnode check` on that device."
     ),
+    "blob-lost": NoticeHelp("No member has one value of a conflict", "Choose the other value, or write the row again."),
     "blob-no-room": NoticeHelp(
         "No room for large values or attachments", "Free disk space, or raise the setting `blob_quota_mib`."
     ),

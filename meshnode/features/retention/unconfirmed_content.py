@@ -1,14 +1,14 @@
-"""Select the events that keep a conflict's blobs available, here or on another member (profile §24.2).
+"""Select the events whose blobs a conflict on another member may need (profile §24.2).
 
 A blob is stored, served and downloaded only while a logged event refers to it. A member that writes to a row before its
-content has arrived records the conflict alone, so only its confirmation shows that it does not need the content.
+content has arrived records the conflict alone, and may be offline meanwhile. Only its confirmation shows that it does
+not need the content.
 """
 
 from __future__ import annotations
 
 from functools import cached_property
 
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import CorruptStateError
@@ -20,13 +20,14 @@ from meshnode.model.progress_report import table_tag
 from meshnode.model.scope import Scope
 from meshnode.store.blobs import holders, references
 from meshnode.store.delivery import peers
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.u64 import to_sql
 
 
-class ConflictEvents:
+class UnconfirmedContent:
     """Selects the events of one table, within one transaction."""
 
     def __init__(self, context: Context, tx: Tx, entry: TableEntry) -> None:
@@ -36,46 +37,54 @@ class ConflictEvents:
         self._entry = entry
         self._table_no = entry.no
         self._has_blobs = references.exist(tx)
-        self._sides: dict[bytes, set[Rank]] = {}
-        for pair in conflict_store.open_with_blobs(tx, missing=False) if self._has_blobs else ():
-            if pair.table_no == entry.no:
-                self._sides.setdefault(pair.key_bytes, set()).update(pair.ranks)
+        self._deliveries: dict[bytes, PeerDelivery] = {}
 
-    def recorded_here(self, key: bytes) -> set[Rank]:
-        """Return the ranks of both sides of a row's open conflicts, if the row has blobs."""
-        return self._sides.get(key, set())
+    def events(self, key: bytes) -> set[Rank]:
+        """Return the ranks of a row's events with a blob that a member knows of and has not confirmed.
 
-    def possible_elsewhere(self, key: bytes) -> set[Rank]:
-        """Return the ranks of a row's events that a member's conflict may need.
-
-        If a member wrote after a blob that it has not confirmed, its last write stays, and so do the blobs before it.
+        That member's later write stays too, because it may be the only sign that the member knows of the blob.
         """
         if not (self._has_blobs and references.of_row_exist(self._tx, self._table_no, key)):
             return set()
         events = event_log.of_row(self._tx, self._table_no, key)
+        last_writes = {event.site: event for _, event in events}
         kept: set[Rank] = set()
-        for write in {event.site: event for _, event in events}.values():
-            earlier = [(at, event) for at, event in events if event.referring and event.rank < write.rank]
-            if earlier and self._may_need_any(write, earlier):
-                kept.update([write.rank], (event.rank for _, event in earlier))
+        for site, (site_no, allowed) in self._members.items():
+            write = last_writes.get(site)
+            for position, event in events:
+                if not event.referring or event.site == site or not holders.lacks_any(self._tx, site_no, position):
+                    continue
+                later = [write] if write is not None and write.rank > event.rank else []
+                if (
+                    (later or self._was_sent(site, position, event))
+                    and allowed(self._table_no, to_sql(event.hlc.physical))
+                    and not self._reports_no_need(site, event, *later)
+                ):
+                    kept.update(each.rank for each in (event, *later))
         return kept
 
-    def _may_need_any(self, write: Event, earlier: list[tuple[int, Event]]) -> bool:
-        """Return whether the author of a write may still need a blob that these events have here."""
-        context, tx, site = self._context, self._tx, write.site
-        site_no = context.sites.find(tx, site)
-        if site == context.site or site_no is None or context.membership.retired(site) is not None:
-            return False
-        if holders.supported_since(tx, site_no) == 0:  # it never confirms, so the value's author records the conflict
-            return False
-        allowed = TableFilter.now(context, tx, PeerFilter(self._scope_of(site)))
-        return any(
-            event.site != site
-            and holders.lacks_any(tx, site_no, position)
-            and allowed(self._table_no, to_sql(event.hlc.physical))
-            and not self._reports_no_need(site, event, write)
-            for position, event in earlier
-        )
+    @cached_property
+    def _members(self) -> dict[bytes, tuple[int, TableFilter]]:
+        """The number and filter of each other active member that confirms blobs.
+
+        For a release without blobs, the value's author records the conflict.
+        """
+        context, tx = self._context, self._tx
+        active = (each.site for each in context.membership.members() if each.cutoff is None)
+        numbers = {site: context.sites.find(tx, site) for site in active if site != context.site}
+        return {
+            site: (number, TableFilter.now(context, tx, PeerFilter(self._scope_of(site))))
+            for site, number in numbers.items()
+            if number is not None and holders.supported_since(tx, number) != 0
+        }
+
+    def _was_sent(self, site: bytes, position: int, event: Event) -> bool:
+        try:
+            if site not in self._deliveries:
+                self._deliveries[site] = PeerDelivery(self._tx, site)
+            return self._deliveries[site].may_have(position, self._context.sites.number(self._tx, event.site))
+        except CorruptStateError:
+            return True
 
     def _scope_of(self, site: bytes) -> Scope:
         try:

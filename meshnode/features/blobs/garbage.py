@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.model.blobs import Blob, attachments_in
 from meshnode.store.blobs import holders
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.conflict_needs import ConflictNeeds
 
 CHUNKS_PER_STEP: Final = 8
 
-# The conflict ledger holds an attachment's description, and may outlive its event.
-_UNUSED: Final = """
-    kept_until_ms <= ? AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no)
-    AND (hash IS NULL OR NOT EXISTS (
-        SELECT 1 FROM meshnode_conflicts WHERE watched = 1 AND (
-            instr(our_value, CAST(lower(hex(hash)) AS BLOB)) OR instr(their_value, CAST(lower(hex(hash)) AS BLOB)))))"""
+_UNREFERENCED: Final = """
+    SELECT no, hash, size, kept_until_ms FROM meshnode_blobs
+    WHERE kept_until_ms <= ? AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no)"""
 
 
 def exists(tx: Tx, now_ms: int) -> bool:
@@ -65,5 +65,22 @@ def _remove_some(tx: Tx, number: int) -> None:
 
 
 def _next(tx: Tx, now_ms: int) -> int | None:
-    found = tx.execute(f"SELECT no FROM meshnode_blobs WHERE {_UNUSED} LIMIT 1", (now_ms,)).fetchone()  # noqa: S608
-    return None if found is None else int(found[0])
+    found = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
+    for number, hash_, _, _ in found:
+        if hash_ is None:
+            return int(number)
+    if not found:
+        return None
+    described = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
+    # A file that is not being captured may have a row for an attachment that no event has referred to yet.
+    is_paused = any(file.state.problem for file in adopted_files.read_all(tx))
+    unused = (
+        no for no, hash_, size, is_new in found if Blob(hash_, size) not in described and not (is_new and is_paused)
+    )
+    return next(unused, None)
+
+
+def _unsigned_attachments(tx: Tx) -> set[Blob]:
+    """Return the attachments of the captured writes that wait to be signed."""
+    rows = tx.execute("SELECT CAST(row AS BLOB) FROM meshnode_unsigned CROSS JOIN meshnode_base USING (table_no, key)")
+    return {blob for (row,) in rows for blob in attachments_in(row)}

@@ -1,0 +1,142 @@
+"""Work out what unresolved conflicts need, so that each can still be resolved either way (profile §5.6, §24.2).
+
+Compaction, eviction, blob collection and downloads all ask here. There are two ledgers. The engine's names two events,
+and copies their values only if they are small. That of adopted files holds its values whole. In both, an attachment is
+only a description, and bringing back a deleted row takes values from the log.
+
+An acknowledged conflict gives up its events. It keeps its deleted rows, and the attachments that it describes.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from meshnode.model.blobs import Blob, attachments_in, blobs_in
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
+from meshnode.store.blobs import references
+from meshnode.store.log import event_log
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.deleted_parents import with_deleted_parents
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.value_lookup import lookup_values
+from meshnode.store.tables.whole_rows import undeleted
+
+_OF_ENGINE: Final = """
+    SELECT table_no, key, status = 'open', column_name, ours, theirs, our_value NOT NULL AND their_value NOT NULL
+    FROM meshnode_conflicts WHERE watched = 1 AND (status = 'open' OR column_name IS NULL)"""
+_OF_FILES: Final = """
+    SELECT table_no, key, status = 'open', active FROM meshnode_file_conflicts
+    WHERE status = 'open' OR (active AND status = 'acknowledged')"""
+_STORED_VALUES: Final = """
+    SELECT table_no, key, our_value FROM meshnode_conflicts WHERE watched = 1
+    UNION ALL SELECT table_no, key, their_value FROM meshnode_conflicts WHERE watched = 1
+    UNION ALL SELECT table_no, key, detail FROM meshnode_file_conflicts WHERE status <> 'resolved' OR active"""
+
+
+class _Conflict(NamedTuple):
+    is_open: bool
+    column: str | None = None  # None if resolving it may bring back the whole row
+    sides: tuple[Rank, ...] = ()
+    has_values: bool = True  # the ledger holds the values of both sides
+    hides_row: bool = False
+
+
+class ConflictNeeds:
+    """The needs of the conflicts in one snapshot. Nothing is read until it is needed."""
+
+    def __init__(self, tx: Tx) -> None:
+        self._tx = tx
+        self._sites = SiteNumbers()
+        self._version = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
+
+    def in_transaction(self, tx: Tx) -> ConflictNeeds:
+        """Return the needs in a later transaction, reading them again only if a conflict has changed."""
+        self._tx = tx
+        return self if meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE) == self._version else ConflictNeeds(tx)
+
+    def open_rows(self) -> Iterator[RowId]:
+        """Yield the rows that have an open conflict."""
+        return (row for row in self._conflicts if self._open(row))
+
+    def restores(self, row: RowId) -> bool:
+        """Return whether resolving a conflict may bring back a row, with the values that a delete took from it."""
+        if any(each.column is None for each in self._conflicts.get(row, ())):
+            return True
+        if not self._conflicts or row[0] not in self._adopted:
+            return False
+        state = row_states.get(self._tx, *row)
+        return state is not None and state.tombstone is not None and row in self._with_parents
+
+    def events(self, row: RowId) -> set[Rank]:
+        """Return the ranks of a row's events that must stay in the log, even if they are superseded."""
+        conflicts = self._open(row)
+        if not conflicts:
+            return set()
+        if any(each.hides_row for each in conflicts):  # an invalid row goes back to its last valid version
+            return {event.rank for event in self._log(row)}
+        has_blobs = references.of_row_exist(self._tx, *row)
+        ranks = {rank for each in conflicts if has_blobs or not each.has_values for rank in each.sides}
+        # A blob is served and downloaded only while an event refers to it.
+        if has_blobs and (described := self._described.get(row)):
+            ranks.update(event.rank for event in self._log(row) if described & blobs_in((event.columns or {}).values()))
+        return ranks
+
+    def blobs(self, row: RowId) -> set[Blob]:
+        """Return the blobs that resolving an open conflict may write to a row."""
+        conflicts = self._open(row)
+        values = [
+            value
+            for each in conflicts
+            if each.column is not None
+            for rank in each.sides
+            for value in lookup_values(self._tx, self._sites, {each.column: rank}).values()
+        ]
+        on_row = [each for each in conflicts if each.column is None]
+        if on_row or (row not in self._conflicts and self.restores(row)):
+            events, sides = self._log(row), {rank for each in on_row for rank in each.sides}
+            values += [value for event in events if event.rank in sides for value in (event.columns or {}).values()]
+            values += undeleted(events).values()
+        return blobs_in(values) | (self._described.get(row, set()) if conflicts else set())
+
+    def attachments(self) -> set[Blob]:
+        """Return the attachments that the ledgers describe. No event may refer to them any more, or yet."""
+        return set().union(*self._described.values())
+
+    def _open(self, row: RowId) -> list[_Conflict]:
+        return [each for each in self._conflicts.get(row, ()) if each.is_open]
+
+    def _log(self, row: RowId) -> list[Event]:
+        return [event for _, event in event_log.of_row(self._tx, *row)]
+
+    @cached_property
+    def _conflicts(self) -> dict[RowId, list[_Conflict]]:
+        found = defaultdict(list)
+        for table_no, key, is_open, column, ours, theirs, has_values in self._tx.execute(_OF_ENGINE):
+            found[table_no, key].append(_Conflict(bool(is_open), column, (ours, theirs), bool(has_values)))
+        for table_no, key, is_open, active in self._tx.execute(_OF_FILES):
+            found[table_no, key].append(_Conflict(bool(is_open), hides_row=bool(active)))
+        return dict(found)
+
+    @cached_property
+    def _described(self) -> dict[RowId, set[Blob]]:
+        found: dict[RowId, set[Blob]] = {}
+        for table_no, key, encoded in self._tx.execute(_STORED_VALUES):
+            if isinstance(encoded, bytes) and (blobs := attachments_in(encoded)):
+                found.setdefault((table_no, key), set()).update(blobs)
+        return found
+
+    @cached_property
+    def _adopted(self) -> frozenset[int]:
+        return pending_rows.adopted_tables(self._tx)
+
+    @cached_property
+    def _with_parents(self) -> set[RowId]:
+        rows = (row for row, found in self._conflicts.items() if any(each.column is None for each in found))
+        return with_deleted_parents(self._tx, rows)
