@@ -16,7 +16,7 @@ from meshnode.engine.members.transitions import OWN_RETIREMENT
 from meshnode.errors import PairingError
 from meshnode.model.site import SiteKey
 from meshnode.store.delivery import outbound_stream
-from meshnode.store.log import notices, watermarks
+from meshnode.store.log import notices, relay_positions, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -35,6 +35,7 @@ def resume(context: Context, incarnation: bytes) -> int:
     with context.transaction() as tx:
         _begin(context, tx, incarnation)
         meta.write(tx, RESUMED, 1)
+        relay_positions.record(tx, 1, stream_of=None)  # a peer may have been restored too, and lack its own events
         peers = {
             stream.peer
             for table in ("outbound", "inbound")

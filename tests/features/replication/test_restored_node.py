@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
+from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, pair_of_homes, until
 
-from meshnode import Node, join
+from meshnode import Node, backup, join, restore
 from meshnode.errors import BusyError
 
 
@@ -54,3 +54,33 @@ async def test_an_answer_in_a_bundle_ends_history_recovery(tmp_path: Path) -> No
                 assert [each async for each in giver.export_events(tmp_path / name)][-1].done
                 assert [each async for each in taker.import_events(tmp_path / name)][-1].done
             await a.put(TABLE, {"id": "n1"}, {"title": "now"})
+
+
+@pytest.mark.slow
+async def test_a_write_returns_to_its_restored_author_from_a_newer_backup_of_a_peer(tmp_path: Path) -> None:
+    ports = free_port(), free_port()
+    homes = await pair_of_homes(tmp_path, ports)
+
+    async def meet(key: str | None = None) -> None:
+        async with (
+            Node(homes[0], config=loopback(port=ports[0])) as a,
+            Node(homes[1], config=loopback(ports[0], port=ports[1])) as b,
+        ):
+            await until(a, lambda: equal(a, b))
+            if key is not None:
+                await a.wait_synced()
+                await a.put(TABLE, {"id": key}, {"title": key})
+                await a.wait_synced()
+
+    await meet("first")
+    for home in homes:
+        backup(home.with_suffix(".old"), home)
+    await meet("missed")
+    backup(tmp_path / "b.new", homes[1])
+    for home in homes:
+        restore(home.with_suffix(".old"), home, force=True)
+    await meet("later")
+    restore(tmp_path / "b.new", homes[1], force=True)
+    await meet()
+    async with Node(homes[0], config=loopback()) as a:
+        assert {row.key["id"] for row in await a.rows(TABLE)} == {"first", "missed", "later"}
