@@ -31,7 +31,7 @@ def after_purge(context: Context, tx: Tx) -> None:
             continue
         if gaps.has_sent_covering(tx, entry.no):
             resend_table(context, tx, entry.schema, entry.name)
-        if cause := gaps.cause(tx, context.membership, context.site, purged[entry.no]):
+        if cause := gaps.cause(tx, context.membership, context.site, [entry], purged[entry.no]):
             incomplete.append((entry, cause))
     _request(context, tx, incomplete)
 

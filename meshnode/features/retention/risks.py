@@ -16,7 +16,7 @@ from meshnode.store.blobs import references
 from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import queries
 
 
@@ -32,7 +32,8 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
     evicted = {entry.text for entry, _ in queries.registered_tables(mesh.tx) if entry.horizon != ZERO}
     tables |= claimed & evicted
     since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
-    cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, since_ms)
+    entries = (entry for entry in TableNumbers().known(mesh.tx) if entry.text in tables)
+    cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, entries, since_ms)
     others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
     warnings = [_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else []
     if missing := sum(references.count_missing(mesh.tx, each) for each in revoked):

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store.log import removed_ranges
+from meshnode.store.log import history_gaps, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 
 # Prefixes of names in `meshnode_meta`; a table number follows.
 _PURGED: Final = "purged_since_"
@@ -25,7 +27,7 @@ _REMOVALS: Final = (
 )
 
 
-def cause(tx: Tx, membership: Membership, own: bytes, since_ms: int) -> str:
+def cause(tx: Tx, membership: Membership, own: bytes, tables: Iterable[TableEntry], since_ms: int) -> str:
     """Return why this node may lack the events that a write made at `since_ms` superseded, or "" if it knows none."""
     for why, text in _REMOVALS:
         if removed_ranges.any_of(tx, (why,)):
@@ -37,6 +39,10 @@ def cause(tx: Tx, membership: Membership, own: bytes, since_ms: int) -> str:
     member = membership.by_site.get(own)
     if member is not None and member.vouched_at.physical > since_ms:
         return "it joined later, possibly through a compacted member"
+    if any(gap.exact_from_ms >= since_ms for table in tables for gap in history_gaps.left_by_members(tx, table)):
+        return "a member dropped events before they reached it"
+    if history_gaps.is_arriving(tx):
+        return "the history of a catch-up has not all arrived"
     return ""
 
 

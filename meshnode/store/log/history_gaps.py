@@ -79,6 +79,12 @@ def of_table(tx: Tx, entry: TableEntry) -> list[Gap]:
     return _read(tx, "table_name IN (?, ?)", _ALL_TABLES, _name(entry))
 
 
+def left_by_members(tx: Tx, entry: TableEntry) -> list[Gap]:
+    """Return a table's open gaps that members caused, by dropping or skipping events before sending them."""
+    found = _read(tx, "table_name = ? AND site <> x''", _name(entry))
+    return [gap for gap in found if not is_closed(tx, entry, gap)]
+
+
 def is_closed(tx: Tx, entry: TableEntry, gap: Gap) -> bool:
     """Return whether the log has the events that a gap was missing."""
     return gap.expected is not None and entry.no is not None and holds(tx, entry.no, gap.expected)

@@ -11,6 +11,7 @@ from support.verbs import call, done
 from meshnode import Node, join
 from meshnode.engine.members import purge
 from meshnode.runtime.storage import wall_ms
+from meshnode.testing import LocalMesh
 
 KEY = {"id": "r"}
 
@@ -109,6 +110,26 @@ async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
     await devices.all_show("good")
     assert "from 1 peer" in (await notices(a))[0]
     assert (await a.check()).differences == []
+
+
+@pytest.mark.slow
+async def test_retiring_warns_if_a_member_compacted_the_replaced_value_before_sending_it():
+    async with LocalMesh("a", "b", "lost") as mesh:
+        a, b, lost = mesh
+        await add_notes(a, b, lost)
+        await mesh.wait_synced()
+        await mesh.partition(a)
+        await b.put(TABLE, KEY, {"title": "good"})
+        await mesh.wait_synced()
+        cutoff = await moment()
+        await lost.put(TABLE, KEY, {"title": "bad"})
+        await mesh.wait_synced()
+        await drop_history(b, "compact")
+        await mesh.partition(a, b)
+        await mesh.wait_synced()
+        (warning,) = (await a.retire("lost", at_ms=cutoff)).warnings
+        assert "a member dropped events" in warning
+        await until(a, lambda: notices(a))
 
 
 @pytest.mark.slow
