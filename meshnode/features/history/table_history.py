@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from heapq import merge
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Values, parse_table
@@ -27,8 +27,12 @@ from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_states, token_keys
+from meshnode.store.tables import queries, row_states, skipped_versions, token_keys
 from meshnode.store.tables.whole_rows import WholeRows
+
+_SKIPPED: Final = (
+    "history may be incomplete: the application wrote a row again before the node had seen its version of that time"
+)
 
 
 class Cutoff(NamedTuple):
@@ -74,6 +78,7 @@ class TableHistory:
         self.whole_rows = WholeRows(tx, entry, self.table)
         self.waiting = waiting_rows.keys(tx, self.table.no)
         self._doubts: set[str] = set()
+        self._skips_versions = skipped_versions.exist(tx, self.table.no)
 
     def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
         """Yield the encoded key and state of every live, deleted or waiting row after a key."""
@@ -152,6 +157,8 @@ class TableHistory:
         else:
             changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
         doubts = set(filter(None, (self.completeness.doubt_about(event, cutoff.at_ms) for event in undone)))
+        if self._skips_versions and skipped_versions.includes(self.tx, (self.table.no, key), cutoff.at_ms):
+            doubts.add(_SKIPPED)
         logged = {event.rank for event in undone}
         certain = (
             all(rank in logged for rank in _ranks(state) if cutoff.excludes(rank))

@@ -5,6 +5,8 @@ from contextlib import closing
 
 import pytest
 
+from meshnode.store.tables import row_states, skipped_versions
+
 SCHEMA = """
 CREATE TABLE lists (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
 CREATE TABLE items (id INTEGER PRIMARY KEY, list INTEGER NOT NULL REFERENCES lists, title TEXT);
@@ -87,3 +89,20 @@ async def test_values_that_a_migration_rewrote_are_not_reverted(app, clock):
     report = await node.revert("items", to_ms=then)
     assert (report.changed, report.skipped, "migration" in report.warnings[0]) == (0, 2, True)
     assert await sql("SELECT title FROM items") == [("MILK",), ("REPORT",)]
+
+
+async def test_a_version_that_was_never_captured_is_not_replaced_by_an_older_one(app, clock):
+    node, sql = app
+    before, first, between, last = [await mark(node, clock) for _ in range(4)]
+    await sql("DELETE FROM items")
+
+    def record(context, tx):
+        no = context.tables.named(tx, "main", "items").no
+        skipped_versions.record(tx, (no, row_states.keys_after(tx, no, b"", 1)[0]), first, last)
+
+    await node._runtime.storage.transact(record)
+    (page,) = [page async for page in node.find_rows("items", at_ms=between)]
+    assert "before the node had seen" in page.warnings[0]
+    report = await node.revert("items", to_ms=between)
+    assert (report.restored, report.skipped, "before the node had seen" in report.warnings[0]) == (1, 1, True)
+    assert (await node.revert("items", to_ms=before)).restored == 1
