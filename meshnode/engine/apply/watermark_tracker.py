@@ -12,6 +12,8 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import UNTRACKED, Group
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import deleted_values
 
 
 class WatermarkTracker:
@@ -22,6 +24,7 @@ class WatermarkTracker:
         self._tx = tx
         self._whole = whole
         self._groups: list[Group] = []
+        self._streamed: dict[int, tuple[TableEntry, bytes, Hlc]] = {}  # the sender's last own event, by table number
         self._untracked: dict[int, Group] = {}  # changed summaries of untracked groups, by site number
 
     def settle(self, signer: Signer, target: Target, clocks: Sequence[Hlc], *, advances: bool) -> None:
@@ -37,6 +40,8 @@ class WatermarkTracker:
             group.settle(*clocks)
         if reaches:
             group.reach(max(clocks))
+            if not signer.own:
+                self._streamed[group.table_no] = target.entry, signer.site, max(clocks)
 
     def _is_complete(self, signer: Signer, target: Target) -> bool:
         """Return whether the group has no gaps: the policy accepts all of it and the stream is complete."""
@@ -96,6 +101,8 @@ class WatermarkTracker:
                 changed.append(group)
         if changed:
             watermarks.save(self._tx, changed)
+        for entry, site, hlc in self._streamed.values():
+            deleted_values.note_sent_by_deleter(self._tx, entry, site, hlc)
         for group in untracked:
             if not group.is_open:
                 watermarks.advance_site(self._tx, group.site_no)

@@ -17,6 +17,7 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import deleted_values
 from meshnode.wire.frames import WatermarkEntry
 
 
@@ -36,6 +37,10 @@ def apply_relay_watermarks_untrusted(
             continue
         group = _group(context, tx, claim, scope)
         hlc = Hlc(claim.physical, claim.logical)
+        if group is not None and claim.site == stream.peer:
+            deleted_values.note_sent_by_deleter(
+                tx, context.tables.entry(tx, claim.schema, claim.table), claim.site, hlc
+            )
         if group is not None and hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
             group.reach(hlc)

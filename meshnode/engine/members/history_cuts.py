@@ -19,6 +19,7 @@ from meshnode.store.log.history_gaps import NEVER, Gap
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import deleted_values
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
@@ -76,6 +77,7 @@ def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None
         each for each in cut.authors if _watermark(context, tx, entry, each.site) < min(each.newest, beyond)
     )
     if pending:
+        deleted_values.note_coming_gap(tx, entry)
         newest_ms = max(each.newest.physical for each in cut.authors)
         until_ms = min(cut.until_ms, max(each.newest.physical for each in pending))
         history_gaps.record(tx, entry, Gap(history_gaps.NOT_SENT, until_ms, newest_ms, signer, pending))

@@ -34,6 +34,7 @@ _MESH_KEYS: Final = (
     "schema_filter_*",
     "sent_covering_*",
     "cut_summed_to_*",
+    "deletes_complete_to_*",
     "former_horizon_*",
     "iroh_record_*",
     "blob_peer_*",

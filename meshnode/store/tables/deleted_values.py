@@ -3,20 +3,27 @@
 An insert may leave out its nulls, so a column without an event is either null or lost. Retention and catch-ups drop a
 deleted row's last values all together or not at all. A write that the log had before the delete, and still has,
 therefore shows that they are all here. That write is the row's *witness*.
+
+A member that drops those values before it has passed them on leaves older ones here, which look just as complete. But
+the deleter keeps them until every member has confirmed the delete. While another member's gap is open, a delete
+therefore counts only if it arrived before the gap, or once the deleter itself has sent everything up to it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import Hlc, Rank, clock_bytes, hlc_of_rank
 from meshnode.store.log import event_log, history_gaps, watermarks
 from meshnode.store.log.gaps import has_declined_history
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry
+
+_COMPLETE_TO: Final = "deletes_complete_to_{}_{}"  # meta key, per table number and deleter: a clock
 
 
 def are_known(tx: Tx, entry: TableEntry, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
@@ -28,6 +35,8 @@ def are_known(tx: Tx, entry: TableEntry, key: bytes, tombstone: Rank, *, lacks_c
     skipped = (history_gaps.ARRIVING, history_gaps.NOT_SENT) if has_declined_history(tx) else (history_gaps.ARRIVING,)
     if any(gap.reason in skipped and not history_gaps.is_closed(tx, entry, gap) for gap in gaps):
         return False  # a skipped event may have overwritten the values that are here
+    if _may_be_outdated(tx, entry, events, delete):
+        return False
     if not lacks_columns:
         return True
     if _witness(events) is not None:
@@ -35,6 +44,47 @@ def are_known(tx: Tx, entry: TableEntry, key: bytes, tombstone: Rank, *, lacks_c
     elif not any(event.rank < delete for _, event in events) or not _arrived_in_order(tx, entry.no, delete):
         return False
     return all(history_gaps.is_closed(tx, entry, gap) for gap in gaps)
+
+
+def note_sent_by_deleter(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None:
+    """Record that a site has itself sent all that it has of a table, including its own events up to this clock."""
+    gaps = (gap for gap in history_gaps.of_table(tx, entry) if gap.reason == history_gaps.NOT_SENT and gap.site != site)
+    if any(_complete_to(tx, entry, site) <= clock_bytes(Hlc(gap.exact_from_ms, 2**64 - 1), site) for gap in gaps):
+        _raise_complete_to(tx, entry, site, hlc)
+
+
+def note_coming_gap(tx: Tx, entry: TableEntry) -> None:
+    """Record that the deletes which have arrived so far are not affected by a member's new gap."""
+    if entry.no is not None and not history_gaps.left_by_members(tx, entry):
+        for each in watermarks.all_watermarks(tx):
+            if (each.schema, each.table) == (entry.schema, entry.name):
+                _raise_complete_to(tx, entry, each.site, each.hlc)
+
+
+def _may_be_outdated(tx: Tx, entry: TableEntry, events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
+    """Return whether a member may have dropped a write that came between the row's logged writes and its delete."""
+    deleter, deleted_at = delete[SITE_OF_RANK], hlc_of_rank(delete)
+    if deleter == meta.read_bytes(tx, meta.SITE) or clock_bytes(deleted_at, deleter) <= _complete_to(
+        tx, entry, deleter
+    ):
+        return False
+    first_ms = events[0][1].hlc.physical if events else 0
+    return any(
+        first_ms <= gap.until_ms
+        and deleted_at.physical <= gap.exact_from_ms
+        and (gap.site != deleter or gap.reason == history_gaps.EVICTED_ALL)
+        for gap in history_gaps.left_by_members(tx, entry)
+    )
+
+
+def _complete_to(tx: Tx, entry: TableEntry, site: bytes) -> bytes:
+    stored = meta.read(tx, _COMPLETE_TO.format(entry.no, site.hex()))
+    return stored if isinstance(stored, bytes) else b""
+
+
+def _raise_complete_to(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None:
+    if (clock := clock_bytes(hlc, site)) > _complete_to(tx, entry, site):
+        meta.write(tx, _COMPLETE_TO.format(entry.no, site.hex()), clock)
 
 
 def witness(tx: Tx, table_no: int, key: bytes) -> Rank | None:

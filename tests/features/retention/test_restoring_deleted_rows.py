@@ -3,13 +3,19 @@
 import pytest
 from support.working_copies import adopted, agreed, migrate, sync
 
+from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.errors import UsageError
 from meshnode.features.adoption.sync.batches import GIVE_UP_MS
 from meshnode.features.retention import eviction, sweep
 from meshnode.model.hlc import Hlc
+from meshnode.model.scope import Scope
+from meshnode.store.delivery import inbound
+from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import gaps, history_gaps
 from meshnode.store.log.history_gaps import Gap
+from meshnode.wire.frames import WatermarkEntry
+from meshnode.wire.stream_state import PATH, AdoptEpoch
 
 FAMILY = """
     CREATE TABLE g (id TEXT PRIMARY KEY, name, unset);
@@ -190,6 +196,53 @@ def test_a_device_that_declined_history_does_not_restore_an_outdated_row(tmp_pat
     assert_refused(b)
     restore(a)
     assert agreed([a, b], "SELECT note FROM p") == [("later",)]
+
+
+def relay_without_last_values(a, b, c):
+    """Let b learn of a's delete only from c, which has dropped the update before it."""
+    write(a, "UPDATE p SET note = 'later' WHERE id = 1")
+    write(a, "DELETE FROM p WHERE id = 1")
+    sync(a, c)
+    compact(c)
+    write(b, ADD_CHILD)
+    b.receive_records(c)
+    b.bench.deliver([a.own_log()[-1][1]], peer=c.number, author_stream=False)
+    report_watermark(b, c, a)
+    b.settle()
+
+
+def report_watermark(device, peer, author):
+    last, site = author.own_log()[-1][1], peer.bench.key.site
+
+    def apply(context, tx):
+        stream = Stream(site, context.sites.number(tx, site), PATH)
+        inbound.adopt_epoch(tx, stream, AdoptEpoch(bytes(8), 1, 1))
+        claim = WatermarkEntry(last.site, last.schema, last.table, *last.hlc)
+        apply_relay_watermarks_untrusted(context, tx, stream, [claim], Scope())
+
+    device.transact(apply)
+
+
+def test_a_parent_is_not_restored_from_older_values_than_a_relay_has_dropped(tmp_path):
+    a, b, c = everyone = family(tmp_path, 3, on_delete="RESTRICT")
+    relay_without_last_values(a, b, c)
+    assert b.query("SELECT * FROM p WHERE id = 1") == []
+    assert_refused(b)
+    assert agreed(everyone, "SELECT * FROM p WHERE id = 1") == [(1, "g", "one", "later", None)]
+
+
+def test_the_deleter_vouches_for_the_values_although_the_gap_of_the_relay_stays_open(tmp_path):
+    a, b, c = family(tmp_path, 3, on_delete="RESTRICT")
+    write(a, "UPDATE p SET note = 'dropped everywhere' WHERE id = 2")
+    b.received[a.number] = a.own_log()[-1][0]
+    write(a, "UPDATE p SET note = 'current' WHERE id = 2")
+    relay_without_last_values(a, b, c)
+    b.bench.deliver([event for _, event in a.own_log(b.received[a.number])], peer=c.number, author_stream=False)
+    b.time.now_ms += GIVE_UP_MS + 1
+    assert_refused(b)
+    report_watermark(b, a, a)
+    b.settle()
+    assert b.query("SELECT * FROM p WHERE id = 1") == [(1, "g", "one", "later", None)]
 
 
 def test_the_automatic_repair_works_on_a_device_that_compacted_other_rows(tmp_path):
