@@ -543,6 +543,9 @@ class Operations:
     async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
         """Wait up to `timeout_s` seconds until this node and every active member have all of each other's events.
 
+        It then compares tables and adopted files with each connected member, and repairs a difference. One that it
+        cannot repair ends the wait at once, with that member in `behind`.
+
         `live_only` considers only connected members. A timeout is not an error: check `complete` in the result.
         The result also lists `mismatches`, which can keep delivered values out of a table.
         """

@@ -356,7 +356,7 @@ class Node(LocalNode):
 
     async def _connect(self) -> None:
         self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
-        network = create_network(self._mesh.settings, self.storage)
+        network = create_network(self._mesh.settings, self._runtime)
         await network.start()
         self._mesh.attach(network)
 

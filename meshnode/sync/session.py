@@ -44,6 +44,7 @@ from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
     FEATURE_BACKLOG,
+    FEATURE_CHECKSUMS,
     FEATURE_COVERING,
     FEATURE_IROH,
     FEATURE_LIVE,
@@ -52,6 +53,8 @@ from meshnode.wire.frames import (
     FEATURE_VERIFY,
     Ack,
     Bye,
+    ChecksumsRequest,
+    ChecksumsResponse,
     CompareFrame,
     ControlFrame,
     Hello,
@@ -258,7 +261,8 @@ class Session:
 
     def compare(self, message: CompareFrame) -> list[Effect]:
         """Send a comparison frame, if the peer agreed to the feature."""
-        return [control_message(message)] if self.compares and not self._closed else []
+        feature = FEATURE_CHECKSUMS if isinstance(message, ChecksumsRequest | ChecksumsResponse) else FEATURE_VERIFY
+        return [control_message(message)] if feature in self._features and not self._closed else []
 
     def progress(self, message: Progress) -> list[Effect]:
         """Send progress reports, if the peer agreed to the feature."""

@@ -45,6 +45,26 @@ class ColumnDescriptor(NamedTuple):
     shape: bytes
 
 
+class Checksum(NamedTuple):
+    """A checksum, which can be compared with another of the same `shape` (feature `checksums`)."""
+
+    shape: bytes
+    value: int
+
+
+class TableChecksums(NamedTuple):
+    """What one device shows of a table (feature `checksums`)."""
+
+    schema: str
+    name: str
+    rows: Checksum
+    columns: tuple[Checksum, ...]
+    hidden: Checksum | None  # of the rows that its adopted file does not show as they are stored
+    current: bool  # false if its adopted file has changes to sign or to take
+    erased: bool  # a user has removed current values on purpose
+    has_horizon: bool
+
+
 class TableDescriptor(NamedTuple):
     """One side's horizon and columns for a table. `key` is empty if that side has no such SQL table."""
 

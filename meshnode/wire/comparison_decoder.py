@@ -198,3 +198,24 @@ COMPARE_FRAMES: Final[Mapping[str, FieldReader]] = {
     "compare-tell": _exchange(frames.CompareResponse, _RESPONSES),
     "compare-end": field_decoder.struct(frames.CompareEnd, {"id": _ID, "reason": field_decoder.text(LABEL_BYTES)}),
 }
+
+_CHECKSUM: Final = _entry(comparison.Checksum, _SHAPE, field_decoder.u64)
+_TABLE_CHECKSUMS: Final = _entry(
+    comparison.TableChecksums,
+    *(_NAME, _NAME, _CHECKSUM, _bounded_array(_CHECKSUM, COMPARED_COLUMNS), field_decoder.optional(_CHECKSUM)),
+    *(_flag, _flag, _flag),
+)
+CHECKSUM_FRAMES: Final[Mapping[str, FieldReader]] = {
+    "checksums-ask": field_decoder.struct(
+        frames.ChecksumsRequest,
+        {"id": _ID, "rescan": _bounded_array(_entry(lambda *name: name, _NAME, _NAME), COMPARED_TABLES)},
+    ),
+    "checksums-tell": field_decoder.struct(
+        frames.ChecksumsResponse,
+        {
+            "id": _ID,
+            "settled": _flag,
+            "tables": field_decoder.optional(_bounded_array(_TABLE_CHECKSUMS, COMPARED_TABLES)),
+        },
+    ),
+}

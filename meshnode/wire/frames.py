@@ -14,7 +14,7 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.model.hlc import Hlc
 from meshnode.model.progress_report import Version
-from meshnode.wire.comparison import TableDescriptor
+from meshnode.wire.comparison import TableChecksums, TableDescriptor
 
 VERSION: Final = 1
 EPOCH_BYTES: Final = 8
@@ -39,6 +39,7 @@ FEATURE_BACKLOG: Final = "backlog"
 FEATURE_IROH: Final = "iroh"
 FEATURE_BLOBS: Final = "blobs"
 FEATURE_STATE: Final = "state"  # current rows may be sent before their history
+FEATURE_CHECKSUMS: Final = "checksums"
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -52,6 +53,7 @@ FEATURES: Final = (
     FEATURE_IROH,
     FEATURE_BLOBS,
     FEATURE_STATE,
+    FEATURE_CHECKSUMS,
 )
 """The features that this implementation lists in its hello."""
 
@@ -213,6 +215,21 @@ class CompareEnd(Frame, frozen=True, tag="compare-end"):
     reason: str
 
 
+class ChecksumsRequest(Frame, frozen=True, tag="checksums-ask"):
+    """Asks what the peer shows (feature `checksums`). It first reads the rows of the tables in `rescan`."""
+
+    id: bytes
+    rescan: tuple[tuple[str, str], ...]
+
+
+class ChecksumsResponse(Frame, frozen=True, tag="checksums-tell"):
+    """Answers a request. `settled` says that nothing is left to send or merge; `tables` is None after a failure."""
+
+    id: bytes
+    settled: bool
+    tables: tuple[TableChecksums, ...] | None
+
+
 class Bye(Frame, frozen=True, tag="bye"):
     """Gives the reason for closing the connection."""
 
@@ -367,7 +384,7 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
     port: int
 
 
-CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd
+CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd | ChecksumsRequest | ChecksumsResponse
 ControlFrame: TypeAlias = (
     Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | IrohRecords | Request | CompareFrame | Bye
 )

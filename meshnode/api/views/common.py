@@ -413,6 +413,7 @@ class WaitResult(View, frozen=True, kw_only=True):
     mismatches: list[MismatchView] = []  # as in `Status`; they do not affect `complete`
     mismatches_more: int = 0  # number omitted from `mismatches`
     versions: list[str] = []  # the `versions` of all adopted files
+    warnings: list[str] = []  # rows that differ on purpose, or that changed too often to be compared
 
 
 class TableDigest(View, frozen=True, kw_only=True):

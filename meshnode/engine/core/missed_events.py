@@ -16,6 +16,7 @@ resends without being asked. Either way, the events go through the sender's rese
 | The user asks for a sync                       | `request_covering`       | A covering set of one or all tables      |
 | The policy shares more, keys start to resolve, | `resend_table`           | A covering set, for every peer           |
 | or a purge invalidates a sent covering set     |                          |                                          |
+| `wait` finds that a table differs              | `exchange_covering`      | A covering set, in both directions       |
 | A peer with feature `void` connects            | `resend_skipped_records` | Records that older versions cannot take  |
 | A peer requests a site                         | `resend_schema_records`  | That site's definitions and versions     |
 | A stream rewinds during an answer              | `restart_answers`        | The part of the answer already sent      |
@@ -201,6 +202,15 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
             begun = True
     return begun
+
+
+def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table: str) -> None:
+    """Request a table's covering set from a peer and resend ours. Either side may lack even its own events."""
+    stream, last = Stream(peer, context.sites.number(tx, peer), PATH), context.next_position - 1
+    request_covering(context, tx, stream.no, schema, table)
+    wanted = BackfillSelector(schema, table, covering=True, own=True)
+    backfills.add(tx, stream, wanted, passed=PeerDelivery(tx, peer).sent.own, passed_others=last, last=last)
+    ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
 
 
 def resend_skipped_records(context: Context, tx: Tx, peer: bytes, now_ms: int) -> None:

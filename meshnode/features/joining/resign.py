@@ -26,7 +26,7 @@ from meshnode.model.schema_records import SchemaBody
 from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log, held, schema_records, watermarks
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_checksums, row_states
 
 
 def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> None:
@@ -107,4 +107,5 @@ def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:
         {name: new if rank == old else rank for name, rank in state.columns.items() if rank != old or name in carried},
     )
     sql = "UPDATE meshnode_rows SET state = ? WHERE table_no = ? AND key = ?"
+    row_checksums.update(tx, winner.table_no, [state.pack(), replaced.pack()])
     tx.execute(sql, (replaced.pack(), winner.table_no, winner.key_bytes))

@@ -13,16 +13,18 @@ from contextlib import suppress
 from typing import Final
 
 from meshnode.errors import MeshError, ProtocolError, UsageError
+from meshnode.features.reconcile.checksum_exchange import ChecksumExchange
 from meshnode.features.reconcile.initiator import ComparisonInitiator
 from meshnode.features.reconcile.responder import ComparisonResponder
 from meshnode.features.reconcile.scan_task import OnItems, ScanTask
+from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import COMPARISONS_SERVED
 from meshnode.model.site import short_text
-from meshnode.runtime.storage import Storage
+from meshnode.runtime.runtime import Runtime
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.comparison import CANNOT_READ
-from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest
+from meshnode.wire.frames import ChecksumsRequest, ChecksumsResponse, Compare, CompareEnd, CompareFrame, CompareRequest
 
 PAUSE_S: Final = 1.0  # minimum pause between one member's comparisons
 LONGEST_PAUSE_S: Final = 30.0  # maximum pause: a repair compares a second time, and must not time out
@@ -33,8 +35,9 @@ logger = logging.getLogger("meshnode.node")
 class ComparisonCoordinator:
     """Routes frames to the comparisons of a running node."""
 
-    def __init__(self, storage: Storage) -> None:
-        self._storage = storage
+    def __init__(self, runtime: Runtime) -> None:
+        self._storage = runtime.storage
+        self._checksums = ChecksumExchange(runtime)
         self._scan_lock = asyncio.Semaphore(1)
         self._initiators: dict[bytes, ComparisonInitiator] = {}
         self._responders: dict[bytes, ComparisonResponder] = {}
@@ -57,10 +60,16 @@ class ComparisonCoordinator:
         if self._initiators.get(initiator.driver.peer) is initiator:
             del self._initiators[initiator.driver.peer]
 
+    async def compare_rows(self, driver: SessionDriver) -> RowComparison:
+        """Compare checksums with a peer once, and take the next step in repairing a difference."""
+        return await self._checksums.compare(driver)
+
     def on_frame_untrusted(self, driver: SessionDriver, frame: CompareFrame) -> None:
         """Route a comparison frame. A ProtocolError closes the connection."""
         initiator, responder = self._initiators.get(driver.peer), self._responders.get(driver.peer)
-        if initiator is not None and initiator.id == frame.id and initiator.driver is driver:
+        if isinstance(frame, ChecksumsRequest | ChecksumsResponse):
+            self._checksums.on_frame_untrusted(driver, frame)
+        elif initiator is not None and initiator.id == frame.id and initiator.driver is driver:
             initiator.on_frame_untrusted(frame)
         elif isinstance(frame, Compare):
             self._opened(driver, frame)
@@ -74,6 +83,7 @@ class ComparisonCoordinator:
 
     def ended(self, driver: SessionDriver) -> None:
         """Abort the comparisons on a closed connection."""
+        self._checksums.ended(driver)
         initiator, responder = self._initiators.get(driver.peer), self._responders.get(driver.peer)
         if initiator is not None and initiator.driver is driver:
             initiator.lost("the connection closed during the comparison")
@@ -84,6 +94,7 @@ class ComparisonCoordinator:
         """Abort the comparisons that this node is answering."""
         for responder in list(self._responders.values()):
             self._drop(responder)
+        await self._checksums.stop()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _opened(self, driver: SessionDriver, frame: Compare) -> None:

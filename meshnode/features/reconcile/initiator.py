@@ -56,7 +56,7 @@ class ComparisonInitiator:
             todo = ": run `meshnode doctor` there" if frame.reason == CANNOT_READ else ""
             self.lost(f"the other side ended the comparison: {frame.reason}{todo}")
             return
-        if self._answer is None or self._answer.done() or isinstance(frame, CompareRequest):
+        if self._answer is None or self._answer.done() or not isinstance(frame, Compare | CompareResponse):
             raise ProtocolError("unsolicited comparison response")
         self._answer.set_result(frame)
 

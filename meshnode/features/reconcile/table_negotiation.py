@@ -87,14 +87,15 @@ def _describe(tx: Tx, entry: TableEntry) -> TableDescriptor:
     if isinstance(replicated_table, str):
         return TableDescriptor(entry.schema, entry.name, *entry.horizon)
     columns = tuple(ColumnDescriptor(each.name, _shape(each)) for each in replicated_table.columns.values())
-    return TableDescriptor(entry.schema, entry.name, *entry.horizon, _key_shape(replicated_table), columns)
+    return TableDescriptor(entry.schema, entry.name, *entry.horizon, key_shape(replicated_table), columns)
 
 
 def _shape(column: Column) -> bytes:
     return shape_digest([column.affinity.value, column.strict])
 
 
-def _key_shape(replicated_table: ReplicatedTable) -> bytes:
+def key_shape(replicated_table: ReplicatedTable) -> bytes:
+    """Return a digest that is equal for tables in which the same keys identify the same rows."""
     columns = sorted([column.name, column.affinity.value, column.strict] for column in replicated_table.key)
     return shape_digest([replicated_table.rowid_key, *columns])
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.net.transport.link import Link
@@ -24,8 +24,20 @@ class PairingHandler(Protocol):
         """
 
 
+class RowComparison(NamedTuple):
+    """The result of comparing checksums with a member. By default, nothing differs."""
+
+    pending: str = ""  # why there is no result yet
+    differences: tuple[str, ...] = ()  # those that could not be repaired
+    intended: tuple[str, ...] = ()  # differences that follow from `forget` or `evict --all`
+    changing: bool = False  # single writes keep the two sides apart
+
+
 class ComparisonHandler(Protocol):
-    """Serves the frames of range-based set reconciliation (profile §15)."""
+    """Compares this node with members, by range-based set reconciliation and by checksums (profile §15, §26)."""
+
+    async def compare_rows(self, driver: SessionDriver) -> RowComparison:
+        """Compare checksums with a peer once, and take the next step in repairing a difference."""
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: CompareFrame) -> None:
         """Handle a peer's frame. A ProtocolError closes the connection."""

@@ -15,6 +15,7 @@ from meshnode.features.blobs.wanted import unfinished_reason
 from meshnode.features.replication import sync_status
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views, wait_result
+from meshnode.features.replication.row_check import RowCheck
 from meshnode.home.config import DISABLED
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
@@ -134,6 +135,7 @@ class ReplicationService:
     ) -> WaitResult:
         loop = asyncio.get_running_loop()
         end, hurry_at = loop.time() + timeout_s, 0.0
+        rows = RowCheck(self._mesh, end)
         while True:
             files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
             with suppress(TimeoutError):
@@ -152,8 +154,9 @@ class ReplicationService:
             result = await self._with_blobs(wait_result(views, live_only=live_only, unsure=unsure))
             if result.complete and not files:  # for the events that arrived during the check
                 files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
-            result, left = _with_files(result, files), end - loop.time()
-            if result.complete or left <= 0 or self._runtime.closed:
+            result = await rows.add_to(_with_files(result, files), views)
+            left = end - loop.time()
+            if result.complete or rows.is_final or left <= 0 or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + WAIT_POLL_S  # rate-limited, because hurrying wakes this loop

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeAlias
 
 import msgspec
@@ -10,7 +10,7 @@ import msgspec
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.merge.rows import RowState
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, row_checksums
 
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 
@@ -20,16 +20,7 @@ _DELETED_BYTES: Final = len(RowState(bytes(64)).pack())
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowState, str | None]]:
     """Return the state and withholding reason of each key that has a state."""
-    found: dict[bytes, tuple[RowState, str | None]] = {}
-    for chunk in _chunks(keys):
-        rows = tx.execute(
-            "SELECT key, state, reason FROM meshnode_rows "  # noqa: S608
-            f"WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})",
-            (table_no, *chunk),
-        )
-        for key, state, reason in rows:
-            found[key] = (unpack_state(state), reason)
-    return found
+    return {key: (unpack_state(state), reason) for key, state, reason in _select(tx, table_no, keys)}
 
 
 def get(tx: Tx, table_no: int, key: bytes) -> RowState | None:
@@ -51,6 +42,9 @@ def unpack_state(stored: bytes) -> RowState:
 def save(tx: Tx, rows: Sequence[StoredRow]) -> None:
     """Write `(table, key, state, reason)` of one batch."""
     pending_rows.add(tx, (row[:2] for row in rows))
+    for table_no in {row[0] for row in rows}:
+        states = {key: state for no, key, state, _ in rows if no == table_no}
+        row_checksums.update(tx, table_no, [*_packed(tx, table_no, states), *states.values()])
     tx.executemany("INSERT OR REPLACE INTO meshnode_rows VALUES (?, ?, ?, ?)", rows)
 
 
@@ -88,11 +82,14 @@ def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
 def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
     """Delete the state of these rows."""
     pending_rows.add(tx, ((table_no, key) for key in keys))
+    if states := _packed(tx, table_no, keys):
+        row_checksums.update(tx, table_no, states)
     tx.executemany("DELETE FROM meshnode_rows WHERE table_no = ? AND key = ?", [(table_no, key) for key in keys])
 
 
 def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:
     """Move a column's rank to its new name in every row of a table."""
+    row_checksums.discard(tx, table_no)
     after = b""
     while found := page(tx, table_no, after, _SIZES[-1]):
         moved = []
@@ -137,6 +134,19 @@ def withheld_because(tx: Tx, table_no: int, reason: str, limit: int) -> list[byt
         (table_no, len(reason), reason, limit),
     )
     return [key for (key,) in found]
+
+
+def _select(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes, str | None]]:
+    for chunk in _chunks(keys):
+        yield from tx.execute(
+            "SELECT key, state, reason FROM meshnode_rows "  # noqa: S608
+            f"WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})",
+            (table_no, *chunk),
+        )
+
+
+def _packed(tx: Tx, table_no: int, keys: Iterable[bytes]) -> list[bytes]:
+    return [state for _, state, _ in _select(tx, table_no, list(dict.fromkeys(keys)))]
 
 
 def _chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:

@@ -40,7 +40,7 @@ def run(options: argparse.Namespace) -> int:
     else:
         for line in mismatch_report.lines(result.mismatches, result.mismatches_more):
             print_note(line)
-        print_warnings(result.versions)
+        print_warnings([*result.versions, *result.warnings])
     if result.complete:
         return 0
     print(f"meshnode: {_behind_text(result)}", file=sys.stderr)

@@ -1,0 +1,250 @@
+"""Compare tables with connected members for `wait`, and repair or report a difference (profile §26).
+
+Two devices never take their checksums at the same moment, so one difference proves nothing. A table moves on by one
+`_Step` each time the same difference is found again while neither side has anything left to send.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from enum import IntEnum
+from functools import partial
+from typing import TypeAlias
+
+from meshnode.api.views.common import table_text
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import exchange_covering
+from meshnode.engine.delivery.session_setup import outstanding_requests
+from meshnode.errors import MeshError
+from meshnode.features.reconcile.table_checksums import Difference, compared_tables, difference, summarize
+from meshnode.features.replication.handlers import RowComparison
+from meshnode.features.replication.session_driver import SessionDriver
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.blobs import waiting_rows
+from meshnode.store.delivery.backlog import backlog
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, row_checksums
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
+from meshnode.wire.comparison import ID_BYTES, TableChecksums
+from meshnode.wire.frames import FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse
+from meshnode.wire.stream_state import PATH
+
+logger = logging.getLogger("meshnode.node")
+
+_Name: TypeAlias = tuple[str, str]
+
+
+class _Step(IntEnum):
+    """What has been done about a difference."""
+
+    RESCAN = 1  # the next round computes both checksums from the rows, in case one is wrong
+    RESENT = 2  # each side is sending the other the events of its current rows
+    LASTING = 3
+
+
+@dataclass(slots=True)
+class _Peer:
+    """The exchange on one connection."""
+
+    round: asyncio.Task[RowComparison] | None = None
+    awaited: dict[bytes, asyncio.Future[ChecksumsResponse | None]] = field(default_factory=dict)
+    latest: dict[_Name, Difference] = field(default_factory=dict)  # found in the last round
+    steps: dict[_Name, tuple[Difference, _Step]] = field(default_factory=dict)  # for those found twice
+    request: ChecksumsRequest | None = None  # the peer's latest request that is not being answered yet
+    is_answering: bool = False
+
+
+class ChecksumExchange:
+    """Asks for and answers with checksums on a node's connections."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._storage = runtime.storage
+        self._peers: dict[SessionDriver, _Peer] = {}
+        self._tasks = BackgroundTasks()
+        self._rounds: set[asyncio.Task[RowComparison]] = set()
+        self._scanning = asyncio.Lock()
+
+    async def compare(self, driver: SessionDriver) -> RowComparison:
+        """Run one round with a peer. Cancelling this leaves the round running, so that its scans are not wasted."""
+        if FEATURE_CHECKSUMS not in driver.offered.features or driver.link.closed:
+            return RowComparison()
+        peer = self._peers.setdefault(driver, _Peer())
+        if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes
+            await asyncio.wait([peer.round])
+        if peer.round is None or peer.round.done():
+            peer.round = asyncio.create_task(self._round(driver, peer))
+            self._rounds.add(peer.round)
+            peer.round.add_done_callback(self._rounds.discard)
+        running = peer.round
+        await asyncio.wait([running])
+        return RowComparison(pending="the node went offline") if running.cancelled() else running.result()
+
+    def on_frame_untrusted(self, driver: SessionDriver, frame: ChecksumsRequest | ChecksumsResponse) -> None:
+        """Handle a peer's frame. A request replaces one that is still queued."""
+        peer = self._peers.setdefault(driver, _Peer())
+        if isinstance(frame, ChecksumsRequest):
+            peer.request = frame
+            if not peer.is_answering:
+                peer.is_answering = True
+                self._tasks.spawn(self._answer(driver, peer))
+        elif (answer := peer.awaited.pop(frame.id, None)) is not None and not answer.done():
+            answer.set_result(frame)
+
+    def ended(self, driver: SessionDriver) -> None:
+        """Forget a closed connection."""
+        peer = self._peers.pop(driver, _Peer())
+        for answer in peer.awaited.values():
+            if not answer.done():
+                answer.set_result(None)
+
+    async def stop(self) -> None:
+        """Stop all rounds and answers."""
+        await cancel_and_wait(*self._rounds)
+        await self._tasks.stop()
+
+    # --- Both sides
+
+    async def _checksums(self, driver: SessionDriver, request: ChecksumsRequest) -> ChecksumsResponse:
+        """Bring the adopted files up to date, and return what this device shows."""
+        offered, home = driver.offered.scope, self._runtime.home.path
+        stale = await self._runtime.files.flush()
+        await self._scan(driver, request.rescan)
+        is_rewriting = self._storage.engine.context.pending.is_rewriting
+
+        def read(tx: Tx) -> ChecksumsResponse:
+            pending = backlog(tx, driver.peer, PATH, offered.contains, wall_ms())
+            settled = pending.settled and not (pending.requests or is_rewriting or waiting_rows.exist(tx))
+            files = [file.no for file in adopted_files.read_all(tx) if str(home / file.path) in stale]
+            return ChecksumsResponse(request.id, settled, summarize(tx, offered, files))
+
+        return await self._storage.read(read)
+
+    async def _scan(self, driver: SessionDriver, tables: Collection[_Name]) -> None:
+        """Compute from the rows the checksums of these tables, and those that were never complete."""
+
+        def due(tx: Tx) -> list[int]:
+            return [
+                table.no
+                for entry, table in compared_tables(tx, driver.offered.scope)
+                if (entry.schema, entry.name) in tables or not row_checksums.read(tx, table.no).complete
+            ]
+
+        async with self._scanning:
+            for table_no in await self._storage.read(due):
+                error = await self._storage.read_isolated(partial(row_checksums.measure_error, table_no=table_no))
+                await self._storage.transact(partial(_correct, table_no, error))
+
+    # --- Answering
+
+    async def _answer(self, driver: SessionDriver, peer: _Peer) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            while (request := peer.request) is not None and not driver.link.closed:
+                peer.request, begun = None, loop.time()
+                driver.hurry()
+                try:
+                    response = await self._checksums(driver, request)
+                except MeshError as error:
+                    log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="comparing rows", reason=str(error))
+                    response = ChecksumsResponse(request.id, False, None)
+                driver.compare(response)
+                if request.rescan:  # a member must not be able to keep this node scanning
+                    await asyncio.sleep(loop.time() - begun)
+        finally:
+            peer.is_answering = False
+
+    # --- Asking
+
+    async def _round(self, driver: SessionDriver, peer: _Peer) -> RowComparison:
+        rescan = tuple(name for name, (_, step) in peer.steps.items() if step is _Step.RESCAN)
+        request = ChecksumsRequest(secrets.token_bytes(ID_BYTES), rescan)
+        answer = peer.awaited[request.id] = asyncio.get_running_loop().create_future()
+        driver.compare(request)
+        theirs = None if driver.link.closed else await answer
+        if theirs is None:
+            return RowComparison(pending="the connection closed while rows were being compared")
+        if theirs.tables is None:
+            return RowComparison(pending="it cannot read its database: run `meshnode doctor` there")
+        try:
+            ours = await self._checksums(driver, request)
+            by_name = {(each.schema, each.name): each for each in theirs.tables}
+            pairs = {name: (each, by_name[name]) for each in ours.tables or () if (name := each[:2]) in by_name}
+            if not all(other.current for _, other in pairs.values()):
+                return RowComparison(pending="an adopted file there is not current: `meshnode status` there says why")
+            return await self._follow_up(driver, peer, pairs, settled=ours.settled and theirs.settled)
+        except MeshError as error:
+            return RowComparison(pending=f"rows cannot be compared: {error}")
+
+    async def _follow_up(
+        self,
+        driver: SessionDriver,
+        peer: _Peer,
+        pairs: dict[_Name, tuple[TableChecksums, TableChecksums]],
+        *,
+        settled: bool,
+    ) -> RowComparison:
+        earlier = peer.latest
+        peer.latest = {name: found for name, pair in pairs.items() if (found := difference(*pair))}
+        peer.steps = {name: step for name, step in peer.steps.items() if name in peer.latest}
+        unsure, lasting, intended = list[str](), list[str](), list[str]()
+        for name, found in peer.latest.items():
+            ours, theirs = pairs[name]
+            is_intended = ours.erased or theirs.erased
+            if settled and found == earlier.get(name):
+                await self._advance(driver, peer, name, is_repairable=found.in_store and not is_intended)
+            if settled and peer.steps.get(name) == (found, _Step.LASTING):
+                (intended if is_intended else lasting).append(_describe(found, ours, theirs))
+            else:
+                unsure.append(table_text(*name))
+        if not unsure:
+            return RowComparison("", tuple(lasting), tuple(intended))
+        if settled:
+            self._storage.changed.ring()  # the next round can follow at once
+        changing = peer.latest != earlier and not driver.session.incoming
+        return RowComparison(
+            f"rows of {', '.join(unsure)} are not equal yet", tuple(lasting), tuple(intended), changing
+        )
+
+    async def _advance(self, driver: SessionDriver, peer: _Peer, table: _Name, *, is_repairable: bool) -> None:
+        found, before = peer.latest[table], peer.steps.get(table)
+        if not is_repairable:
+            step = _Step.LASTING
+        elif before is None or before[0] != found:
+            step = _Step.RESCAN
+        else:
+            step = _Step(min(before[1] + 1, _Step.LASTING))
+        if step is _Step.RESENT:
+            await self._resend(driver, table)
+        peer.steps[table] = found, step
+
+    async def _resend(self, driver: SessionDriver, table: _Name) -> None:
+        await self._storage.transact(lambda context, tx: exchange_covering(context, tx, driver.peer, *table))
+        driver.requests(
+            await self._storage.write(lambda engine: outstanding_requests(engine.context, driver.peer, PATH))
+        )
+        driver.log_grew()
+
+
+def _correct(table_no: int, error: row_checksums.Checksums, _context: Context, tx: Tx) -> None:
+    row_checksums.correct(tx, table_no, error)
+
+
+def _describe(found: Difference, ours: TableChecksums, theirs: TableChecksums) -> str:
+    table = table_text(ours.schema, ours.name)
+    if not found.in_store:
+        return f"its adopted file hides other rows of {table!r} than this one: see `meshnode conflicts` on both devices"
+    if ours.erased or theirs.erased:
+        cause = "after `forget` or `evict --all`; `meshnode verify` lists them"
+    elif ours.has_horizon or theirs.has_horizon:
+        where = "on both devices" if ours.has_horizon == theirs.has_horizon else "here" if ours.has_horizon else "there"
+        cause = f"and a horizon keeps older writes out: run `meshnode rehydrate {table}` {where}"
+    else:
+        cause = "and sending them again did not help: run `meshnode verify`, and `meshnode check` on both devices"
+    return f"rows of table {table!r} differ there, {cause}"

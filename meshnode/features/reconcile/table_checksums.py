@@ -1,0 +1,128 @@
+"""Summarize what this device's tables and adopted files show, and compare that with a peer's summary (profile §26)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from meshnode.codec.digest import blake3_256
+from meshnode.features.adoption.migrations.report import version_differences
+from meshnode.features.reconcile.table_negotiation import ReplicatedTables, key_shape
+from meshnode.limits import COMPARED_COLUMNS, COMPARED_TABLES
+from meshnode.model.hlc import ZERO
+from meshnode.model.scope import Scope
+from meshnode.store.log import history_gaps, schema_records
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import adopted_files, queries, row_checksums
+from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables.definition import Column, ReplicatedTable
+from meshnode.wire.comparison import Checksum, TableChecksums, shape_digest
+
+
+class Difference(NamedTuple):
+    """How a table differs between two devices. It stays the same while both apply the same writes."""
+
+    rows: int
+    columns: tuple[int, ...]
+    hidden: int
+
+    @property
+    def in_store(self) -> bool:
+        """Whether the stores differ, and not only the rows that the files hide."""
+        return bool(self.rows or self.columns)
+
+
+def compared_tables(tx: Tx, offered: Scope) -> list[tuple[TableEntry, ReplicatedTable]]:
+    """Return the usable tables that replicate in full with a peer, as many as fit in a frame."""
+    replicated, columns = ReplicatedTables(tx, offered), 0
+    found: list[tuple[TableEntry, ReplicatedTable]] = []
+    for entry, table in queries.registered_tables(tx):
+        if not isinstance(table, str) and replicated.whole(entry):
+            columns += len(table.columns)
+            if columns > COMPARED_COLUMNS or len(found) == COMPARED_TABLES:
+                break
+            found.append((entry, table))
+    return found
+
+
+def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[TableChecksums, ...]:
+    """Return the checksums of the compared tables. `stale_files` has the numbers of the files that are not current."""
+    tables = compared_tables(tx, offered)
+    file_of = dict(tx.execute("SELECT table_no, file_no FROM meshnode_file_tables").fetchall())
+    intact = {table.no: entry for entry, table in tables if not _is_erased(tx, entry)}
+    shapes = {
+        file.no: _file_shape(tx, file, [intact.get(no) for no in file_of if file_of[no] == file.no])
+        for file in adopted_files.read_all(tx)
+    }
+    summaries = []
+    for entry, table in tables:
+        stored, shape = row_checksums.read(tx, table.no), shapes.get(file_of.get(table.no, 0))
+        columns = (Checksum(_column_shape(each), stored.columns.get(name, 0)) for name, each in table.columns.items())
+        summaries.append(
+            TableChecksums(
+                entry.schema,
+                entry.name,
+                rows=Checksum(key_shape(table), stored.rows),
+                columns=tuple(columns),
+                hidden=None if shape is None else Checksum(shape, _hidden_checksum(tx, table.no)),
+                current=file_of.get(table.no) not in stale_files,
+                erased=table.no not in intact,
+                has_horizon=entry.horizon != ZERO,
+            )
+        )
+    return tuple(summaries)
+
+
+def difference(ours: TableChecksums, theirs: TableChecksums) -> Difference | None:
+    """Compare the parts of a table that both devices define alike. Return None if they are equal."""
+    if ours.rows.shape != theirs.rows.shape:
+        return None
+    their_columns: Mapping[bytes, int] = dict(theirs.columns)
+    columns = tuple(filter(None, (value ^ their_columns.get(shape, value) for shape, value in ours.columns)))
+    hidden = 0
+    if ours.hidden is not None and theirs.hidden is not None and ours.hidden.shape == theirs.hidden.shape:
+        hidden = ours.hidden.value ^ theirs.hidden.value
+    found = Difference(ours.rows.value ^ theirs.rows.value, columns, hidden)
+    return found if any(found) else None
+
+
+def _is_erased(tx: Tx, entry: TableEntry) -> bool:
+    """Return whether a user has removed current values on purpose, here or on a member that had yet to send them."""
+    return entry.forgotten or any(gap.reason == history_gaps.EVICTED_ALL for gap in history_gaps.of_table(tx, entry))
+
+
+def _column_shape(column: Column) -> bytes:
+    return shape_digest([column.name, column.affinity.value, column.strict, sorted(column.former_names)])
+
+
+def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) -> bytes | None:
+    """Return a digest of what decides which rows a file hides, or None if other files may rightly hide other rows.
+
+    `tables` has None for each of the file's tables that may differ between the devices.
+    """
+    site, described = meta.read_bytes(tx, meta.SITE), dict[str, object]()
+    for entry in tables:
+        defined = entry and schema_records.definition_by(tx, site, entry.schema, entry.name)
+        if not defined or defined.file is None:
+            return None
+        columns = sorted([each.name, each.not_null] for each in defined.columns)
+        references = [
+            [each.columns, each.parent, each.parent_columns, each.on_delete] for each in defined.file.references
+        ]
+        described[defined.table] = [columns, sorted(defined.file.uniques), sorted(references)]
+    if file.state.waiting or version_differences(tx, file):
+        return None
+    return shape_digest([described])
+
+
+def _hidden_checksum(tx: Tx, table_no: int) -> int:
+    checksum = 0
+    sql = (
+        "SELECT DISTINCT key FROM meshnode_file_conflicts INDEXED BY meshnode_file_conflicts_active"
+        " WHERE active AND table_no = ?"
+    )
+    for (key,) in tx.execute(sql, (table_no,)):
+        checksum ^= int.from_bytes(blake3_256(key)[:8])
+    return checksum

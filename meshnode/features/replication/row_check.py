@@ -1,0 +1,58 @@
+"""The last step of `wait`: once every event is delivered, check that connected members show the same rows."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.api.views.common import BehindView, PeerView, WaitResult
+from meshnode.features.replication.handlers import RowComparison
+from meshnode.features.replication.mesh import Mesh
+
+ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a short wait can succeed
+CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
+
+
+class RowCheck:
+    """The comparisons of one wait, which ends at `deadline` on the event loop's clock."""
+
+    def __init__(self, mesh: Mesh, deadline: float) -> None:
+        self.is_final = False
+        """Whether the last result has only differences that waiting longer cannot remove."""
+        self._mesh = mesh
+        self._deadline = deadline
+        self._changing: Counter[str] = Counter()  # consecutive rounds, by site
+
+    async def add_to(self, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
+        """Return a complete result with the members whose rows differ. Any other is returned as it is."""
+        self.is_final = False
+        if not result.complete:
+            return result
+        linked = [peer for peer in peers if peer.linked and not peer.retired]
+        comparisons = await asyncio.gather(*map(self._compare, linked))
+        behind, warnings = [], []
+        for peer, found in zip(linked, comparisons, strict=True):
+            warnings += [f"{peer.name or peer.short}: {each}" for each in found.intended]
+            if reason := "; ".join(filter(None, [found.pending, *found.differences])):
+                behind.append(BehindView(site=peer.site, short=peer.short, name=peer.name, linked=True, reason=reason))
+        self.is_final = not any(found.pending for found in comparisons)
+        return replace(result, complete=not behind, behind=behind, warnings=warnings)
+
+    async def _compare(self, peer: PeerView) -> RowComparison:
+        network = self._mesh.network
+        driver = network and network.driver_to(bytes.fromhex(peer.site))
+        if not network or not driver:
+            return RowComparison(pending="the connection closed before rows were compared")
+        try:
+            async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + ANSWER_S)):
+                found = await network.comparisons.compare_rows(driver)
+        except TimeoutError:
+            return RowComparison(pending="rows are still being compared")
+        self._changing[peer.site] = self._changing[peer.site] + 1 if found.changing else 0
+        if self._changing[peer.site] < CHANGING_ROUNDS:
+            return found
+        return found._replace(pending="", intended=(*found.intended, "some rows keep changing, and were not compared"))
