@@ -18,7 +18,12 @@ from meshnode.engine.delivery.catch_up_receiver import record_phase_untrusted
 from meshnode.engine.delivery.offer_reply import wanted_indexes
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.peer_cache import PeerCaches
-from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted, own_newest
+from meshnode.engine.delivery.relay_watermarks import (
+    apply_relay_watermarks_untrusted,
+    note_answered,
+    own_ahead_untrusted,
+    own_newest,
+)
 from meshnode.engine.members.membership import add_records
 from meshnode.model.hlc import ZERO
 from meshnode.model.scope import Scope
@@ -27,7 +32,18 @@ from meshnode.store.delivery import frontier, inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import Ack, Answered, Batch, Live, Offer, Records, Stage, WatermarkEntry, encode_frame
+from meshnode.wire.frames import (
+    Ack,
+    Answered,
+    Batch,
+    Live,
+    Offer,
+    Records,
+    Request,
+    Stage,
+    WatermarkEntry,
+    encode_frame,
+)
 from meshnode.wire.stream_state import AdoptEpoch, CommitResult, ReceivedFrame, StoredAck
 
 
@@ -54,7 +70,7 @@ class _Work:
     outcomes: list[_Outcome] = field(default_factory=list)
     added: bool = False
     membership_changed: bool = False
-    answered: list[bytes] = field(default_factory=list)
+    answered: dict[bytes, Request | None] = field(default_factory=dict)
 
 
 def receive(
@@ -117,6 +133,8 @@ def _receive(
             for frame in run:
                 _commit_other(work, frame)
     claimed = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, scope)
+    for request in work.answered.values():  # after the claims, since the session may have to ask once more
+        note_answered(context, stream, request)
     return CommitResult(
         epoch,
         next_no + len(fresh),
@@ -216,8 +234,8 @@ def _commit_other(work: _Work, frame: ReceivedFrame) -> None:
         work.membership_changed = work.membership_changed or outcome.changed
         work.outcomes.append(_Outcome(frame, tuple(outcome.rejected), 0, outcome.dropped))
     elif isinstance(frame.content, Answered):
-        if inbound.remove_request(work.tx, work.stream, frame.content.id):
-            work.answered.append(frame.content.id)
+        for request in inbound.remove_request(work.tx, work.stream, frame.content.id):
+            work.answered[frame.content.id] = request
         work.outcomes.append(_Outcome(frame))
     elif isinstance(frame.content, Offer):
         indexes = wanted_indexes(work.context, work.tx, work.stream, frame.content)

@@ -10,6 +10,7 @@ from math import inf
 
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery import catch_up_receiver
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
@@ -18,7 +19,23 @@ from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import deleted_values
-from meshnode.wire.frames import WatermarkEntry
+from meshnode.wire.frames import Request, WatermarkEntry
+
+
+class _OwnHistorySources(Cache):
+    """The peers that have sent this site's events back. It is not stored, so that a restored copy starts without any."""
+
+    def __init__(self) -> None:
+        self.peers: set[bytes] = set()
+
+
+def note_answered(context: Context, stream: Stream, request: Request | None) -> None:
+    """Accept a peer's watermarks for this site from now on, if it has answered a request for this site's events.
+
+    The events that they cover may have been compacted, so nothing else would ever show that none is outstanding.
+    """
+    if request is not None and request.site == context.site:
+        context.cache(_OwnHistorySources).peers.add(stream.peer)
 
 
 def apply_relay_watermarks_untrusted(
@@ -26,14 +43,15 @@ def apply_relay_watermarks_untrusted(
 ) -> bool:
     """Advance watermarks to the peer's, whose earlier frames must be committed. Return whether any advanced.
 
-    Watermarks of non-members, of this site and of groups for which the stream is incomplete are ignored.
+    Watermarks of non-members and of groups for which the stream is incomplete are ignored. So are those of this site,
+    until `note_answered`.
     """
     completeness = read_completeness(tx, stream)
     if completeness.epoch:
         catch_up_receiver.end_if_abandoned(tx, stream)
-    groups, advanced = [], False
+    groups, advanced, returns_own = [], False, stream.peer in context.cache(_OwnHistorySources).peers
     for claim in claims:
-        if not completeness.is_complete_for(*claim[:3]):
+        if not completeness.is_complete_for(*claim[:3]) or (claim.site == context.site and not returns_own):
             continue
         group = _group(context, tx, claim, scope)
         hlc = Hlc(claim.physical, claim.logical)
@@ -74,8 +92,7 @@ def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Gro
 
     No group is created for an unregistered table, so a peer cannot fill the disk with invented names.
     """
-    site_is_known = context.membership.key_of(claim.site) is not None and claim.site != context.site
-    if not site_is_known or not scope.contains(claim.schema, claim.table):
+    if context.membership.key_of(claim.site) is None or not scope.contains(claim.schema, claim.table):
         return None
     entry = context.tables.entry(tx, claim.schema, claim.table)
     if entry.no is None or context.policy.days(entry.table_class) != inf:

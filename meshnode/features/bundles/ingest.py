@@ -16,7 +16,11 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_history, request_if_resumed, request_site
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted
+from meshnode.engine.delivery.relay_watermarks import (
+    apply_relay_watermarks_untrusted,
+    note_answered,
+    own_ahead_untrusted,
+)
 from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
 from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
@@ -194,7 +198,9 @@ def _commit(
         outcome.membership_changed = generation != context.generation
         outcome.settled = not records.rejected
     elif isinstance(content, Answered):
-        outcome.answered = int(inbound.remove_request(tx, stream, content.id))
+        for request in inbound.remove_request(tx, stream, content.id):
+            outcome.answered = 1
+            note_answered(context, stream, request)
     return outcome
 
 

@@ -115,7 +115,7 @@ def read_request(body: object) -> Request | None:
     return request if isinstance(request, Request) else None
 
 
-def remove_request(tx: Tx, stream: Stream, request_id: bytes) -> bool:
-    """Delete an answered request and return whether it existed."""
-    cursor = tx.execute("DELETE FROM meshnode_requests WHERE site_no = ? AND request_id = ?", (stream.no, request_id))
-    return bool(cursor.rowcount)
+def remove_request(tx: Tx, stream: Stream, request_id: bytes) -> list[Request | None]:
+    """Delete an answered request. Return it if it existed, or None in its place if it was unreadable."""
+    sql = "DELETE FROM meshnode_requests WHERE site_no = ? AND request_id = ? RETURNING body"
+    return [read_request(body) for (body,) in tx.execute(sql, (stream.no, request_id)).fetchall()]
