@@ -23,7 +23,7 @@ from meshnode.wire.frames import Request, WatermarkEntry
 
 
 class _OwnHistorySources(Cache):
-    """The peers that have sent this site's events back. It is not stored, so that a restored copy starts without any."""
+    """The peers that have sent this site's events back. It is not stored, so a restored copy starts empty."""
 
     def __init__(self) -> None:
         self.peers: set[bytes] = set()

@@ -1,7 +1,8 @@
 """Wait until all members, and the adopted files of this device, are up to date.
 
+Connected members must also show the same rows. A difference is repaired, or reported with exit code 2.
 On timeout, list the members that are behind. If the node is not running yet, wait for it to start.
-Differences between the devices' tables are listed too, but do not change the exit code.
+Differences between the devices' table definitions are listed too, but do not change the exit code.
 """
 
 from __future__ import annotations
