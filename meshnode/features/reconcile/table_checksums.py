@@ -109,9 +109,9 @@ def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) 
             return None
         columns = sorted([each.name, each.not_null] for each in defined.columns)
         references = [
-            [each.columns, each.parent, each.parent_columns, each.on_delete] for each in defined.file.references
+            [[*each.columns], each.parent, [*each.parent_columns], each.on_delete] for each in defined.file.references
         ]
-        described[defined.table] = [columns, sorted(defined.file.uniques), sorted(references)]
+        described[defined.table] = [columns, sorted(map(list, defined.file.uniques)), sorted(references)]
     if file.state.waiting or version_differences(tx, file):
         return None
     return shape_digest([described])

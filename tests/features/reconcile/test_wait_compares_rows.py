@@ -162,7 +162,7 @@ async def test_a_member_that_keeps_writing_does_not_keep_the_wait_from_ending(me
 async def files(tmp_path):
     async with LocalMesh() as mesh:
         for node, name in zip(mesh, "ab", strict=True):
-            execute(tmp_path / name, "CREATE TABLE t(id INTEGER PRIMARY KEY, v)")
+            execute(tmp_path / name, "CREATE TABLE t(id INTEGER PRIMARY KEY, v UNIQUE, parent REFERENCES t)")
             await node.adopt_file(tmp_path / name)
         await mesh.wait_synced()
         yield mesh
@@ -175,6 +175,15 @@ async def test_both_files_have_both_writes_when_one_wait_succeeds(files, tmp_pat
         execute(tmp_path / name, f"INSERT INTO t(v) VALUES('{name}')")
     assert (await wait(a)).complete
     assert [select(tmp_path / name, "SELECT v FROM t ORDER BY v") for name in "ab"] == [[("a",), ("b",)]] * 2
+
+
+async def test_files_that_hide_the_same_row_agree(files, tmp_path):
+    await files.partition()
+    for name in "ab":
+        execute(tmp_path / name, f"INSERT INTO t(v, parent) VALUES('same', {'NULL' if name == 'a' else 0})")
+    await files.heal()
+    await files.wait_synced()
+    assert [len(await node.conflicts()) for node in files] == [1, 1]
 
 
 async def test_the_wait_does_not_succeed_while_the_file_of_a_member_cannot_be_written(files, tmp_path):
