@@ -28,12 +28,15 @@ async def notes(node: Node) -> list[Note]:
     return [each async for each in node.table(TABLE, Note).rows()]
 
 
-async def delete_against_edit(editor: Node, deleter: Node) -> None:
-    """Edit `edited_last` after its deletion, and `deleted_last` before it."""
+async def delete_against_edit(editor: Node, deleter: Node, *, evicted: bool = False) -> None:
+    """Edit `edited_last` after its deletion, and `deleted_last` before it, without their inserts if `evicted`."""
     table = await editor.table(TABLE, Note).create(key="id")
     await table.upsert(Note("deleted_last", "Milk", "2 l"), Note("edited_last", "Milk", "2 l"))
     await synced(editor, deleter)
     await editor.set_online(False)
+    if evicted:
+        await asyncio.sleep(0.003)
+        await editor.evict(TABLE, before_ms=wall_ms(), everything=True)
     await table.patch("deleted_last", title="Oat milk")
     await asyncio.sleep(0.003)
     await deleter.table(TABLE, Note).delete_where({})
@@ -76,9 +79,7 @@ async def test_a_row_that_cannot_be_restored_stops_the_merge(tmp_path: Path) -> 
         separate(tmp_path / "b") as b,
         separate(tmp_path / "c", invite=await invite(b)) as c,
     ):
-        await delete_against_edit(b, c)
-        await asyncio.sleep(0.003)
-        await b.evict(TABLE, before_ms=wall_ms(), everything=True)
+        await delete_against_edit(b, c, evicted=True)
         text = await invite(a)
 
         with pytest.raises(UsageError, match=r"edited_last.*'notes'.*delete the row or write it again"):
