@@ -43,7 +43,8 @@ def exist(tx: Tx, table_no: int) -> bool:
 
 def remove(tx: Tx, row: RowId) -> None:
     """Delete a row's periods."""
-    meta.remove(tx, _name(row))
+    if meta.read(tx, _name(row)) is not None:
+        meta.remove(tx, _name(row))
 
 
 def _periods(tx: Tx, row: RowId) -> list[tuple[int, int]]:
