@@ -142,7 +142,7 @@ def test_a_receiver_that_lost_its_database_gets_the_full_history(tmp_path: Path,
     pages, answered = carry(left, right, file)
     assert (len(pages.plan.answers), answered.gap) == (2, False)  # everything, and its own events
     assert right.events() == left.events()
-    assert watermarks(right) == {group: hlc for group, hlc in watermarks(left).items() if group[0] == left.site}
+    assert watermarks(right) == watermarks(left)
     carry(right, left, file)
     assert export(left, right, file).events == 0
 
