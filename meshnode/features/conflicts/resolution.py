@@ -127,8 +127,8 @@ def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowS
     if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
         raise UsageError(
             "this device may lack some of the deleted row's values: resolve the conflict on the device that edited "
-            f"or deleted it, try again after `meshnode rehydrate {entry.text}` and `meshnode wait`, or write the row "
-            "directly"
+            f"it or deleted it, try again after `meshnode rehydrate {entry.text}` and `meshnode wait`, or write the "
+            "row directly"
         )
 
 

@@ -32,7 +32,7 @@ from meshnode.store.tables import adopted_files, row_checksums
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
 from meshnode.wire.comparison import ID_BYTES, TableChecksums
-from meshnode.wire.frames import FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse
+from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse
 from meshnode.wire.stream_state import PATH
 
 logger = logging.getLogger("meshnode.node")
@@ -73,7 +73,8 @@ class ChecksumExchange:
 
     async def compare(self, driver: SessionDriver) -> RowComparison:
         """Run one round with a peer. Cancelling this leaves the round running, so that its scans are not wasted."""
-        if FEATURE_CHECKSUMS not in driver.offered.features or driver.link.closed:
+        # A peer that cannot receive large values shows earlier ones on purpose.
+        if not {FEATURE_CHECKSUMS, FEATURE_BLOBS} <= driver.offered.features or driver.link.closed:
             return RowComparison()
         peer = self._peers.setdefault(driver, _Peer())
         if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes
