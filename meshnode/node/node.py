@@ -288,7 +288,7 @@ class Node(LocalNode):
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
         work = {
-            "meshnode-house": run_maintenance(storage),
+            "meshnode-house": run_maintenance(storage, lambda tx: self._mesh.snapshot(tx, {})),
             "meshnode-purges": follow_purges(storage, lambda: runtime.peers.ask(), lambda: runtime.peers.log_grew()),
             "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.adoption.follow(),
@@ -356,7 +356,7 @@ class Node(LocalNode):
 
     async def _connect(self) -> None:
         self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
-        network = create_network(self._mesh.settings, self.storage)
+        network = create_network(self._mesh.settings, self._runtime)
         await network.start()
         self._mesh.attach(network)
 

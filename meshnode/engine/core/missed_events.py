@@ -16,6 +16,7 @@ resends without being asked. Either way, the events go through the sender's rese
 | The user asks for a sync                       | `request_covering`       | A covering set of one or all tables      |
 | The policy shares more, keys start to resolve, | `resend_table`           | A covering set, for every peer           |
 | or a purge invalidates a sent covering set     |                          |                                          |
+| `wait` finds that a table differs              | `exchange_covering`      | A covering set, in both directions       |
 | A peer with feature `void` connects            | `resend_skipped_records` | Records that older versions cannot take  |
 | A peer requests a site                         | `resend_schema_records`  | That site's definitions and versions     |
 | A stream rewinds during an answer              | `restart_answers`        | The part of the answer already sent      |
@@ -34,7 +35,7 @@ The protocol's own exchanges handle the remaining cases:
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -44,7 +45,8 @@ from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import ack_history, backfills, bundles, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.inbound import read_request
-from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
+from meshnode.store.delivery.outbound_stream import Cursors, Outbound, Stream
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import history_requests, records, schema_records, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -191,15 +193,24 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
         if stream.path == BUNDLE_PATH:
             continue
         try:
-            passed, _ = stream_progress(tx, stream)
+            passed = PeerDelivery(tx, stream.peer, stream.path).sent
         except CorruptStateError:
-            passed = StreamProgress(last, last)  # assume the worst; some events may be sent twice
+            passed = Cursors(last, last)  # assume the worst; some events may be sent twice
         if any(passed):
             wanted = BackfillSelector(schema, table, covering=True)
             backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
             begun = True
     return begun
+
+
+def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table: str) -> None:
+    """Request a table's covering set from a peer and resend ours. Either side may lack even its own events."""
+    stream, last = Stream(peer, context.sites.number(tx, peer), PATH), context.next_position - 1
+    request_covering(context, tx, stream.no, schema, table)
+    wanted = BackfillSelector(schema, table, covering=True, own=True)
+    backfills.add(tx, stream, wanted, passed=PeerDelivery(tx, peer).sent.own, passed_others=last, last=last)
+    ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
 
 
 def resend_skipped_records(context: Context, tx: Tx, peer: bytes, now_ms: int) -> None:
@@ -223,21 +234,3 @@ def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) 
     if settled and resend_queue.answers(tx, stream, 1) and context.newest.get(tx, stream.no) is not None:
         its_own = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
         backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
-
-
-class StreamProgress(NamedTuple):
-    """How far a stream has read the log, including frames in flight, for own and for relayed events."""
-
-    own: int
-    others: int
-
-
-def stream_progress(tx: Tx, stream: Stream) -> tuple[StreamProgress, list[StagedRow]]:
-    """Return how far a stream has read the log, and its staged frames."""
-    outbound = outbound_stream.read_outbound(tx, stream)
-    if outbound is None:
-        return StreamProgress(0, 0), []
-    staged = outbound_stream.read_staged(tx, stream, outbound)
-    cursor = staged[-1].cursor_after if staged else outbound.cursor
-    offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
-    return StreamProgress(cursor, cursor if offered is None else offered), staged

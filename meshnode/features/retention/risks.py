@@ -13,11 +13,11 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.blobs import references
-from meshnode.store.delivery.backlog import backlog
+from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import queries
-from meshnode.wire.stream_state import PATH
 
 
 def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
@@ -32,7 +32,8 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
     evicted = {entry.text for entry, _ in queries.registered_tables(mesh.tx) if entry.horizon != ZERO}
     tables |= claimed & evicted
     since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
-    cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, since_ms)
+    entries = (entry for entry in TableNumbers().known(mesh.tx) if entry.text in tables)
+    cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, entries, since_ms)
     others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
     warnings = [_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else []
     if missing := sum(references.count_missing(mesh.tx, each) for each in revoked):
@@ -65,47 +66,39 @@ def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: 
     )
 
 
-def members_lacking(mesh: MeshSnapshot, schema: str, table: str, horizon: Hlc) -> list[bytes]:
+def members_lacking(mesh: MeshSnapshot, table: TableEntry, horizon: Hlc) -> list[bytes]:
     """Return the members that replicate the table and have not confirmed all of its events below `horizon`."""
     return [
         member
-        for member in _recipients(mesh, schema, table)
-        if any(first < horizon for first in _unconfirmed(mesh, member, schema, table, mesh.membership.by_site))
+        for member in _recipients(mesh, table)
+        if any(first < horizon for first in _unconfirmed(mesh, member, table, mesh.membership.by_site))
     ]
 
 
-def first_unconfirmed(mesh: MeshSnapshot, schema: str, table: str) -> Hlc | None:
+def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
     """Return the clock of this device's first event in the table that a member has not confirmed, or None."""
-    members = _recipients(mesh, schema, table)
-    return min(
-        (first for each in members for first in _unconfirmed(mesh, each, schema, table, [mesh.own])), default=None
-    )
+    members = _recipients(mesh, table)
+    return min((first for each in members for first in _unconfirmed(mesh, each, table, [mesh.own])), default=None)
 
 
-def _recipients(mesh: MeshSnapshot, schema: str, table: str) -> list[bytes]:
-    is_sent = mesh.policy.days(mesh.class_of(schema, table))
+def _recipients(mesh: MeshSnapshot, table: TableEntry) -> list[bytes]:
+    is_sent = mesh.policy.days(table.table_class)
     return [each.site for each in mesh.others() if is_sent and each.cutoff is None]
 
 
-def _unconfirmed(mesh: MeshSnapshot, member: bytes, schema: str, table: str, authors: Iterable[bytes]) -> Iterator[Hlc]:
+def _unconfirmed(mesh: MeshSnapshot, member: bytes, entry: TableEntry, authors: Iterable[bytes]) -> Iterator[Hlc]:
     """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
+    schema, table = entry.schema, entry.name
     try:
-        wants = offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains
-        stream = backlog(mesh.tx, member, PATH, wants, mesh.now_ms)
+        if not offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains(schema, table):
+            return
+        delivery = PeerDelivery(mesh.tx, member)
+        for author in set(authors) - {member}:
+            told = mesh.told[member].get((author, schema, table))
+            if (first := delivery.first_unconfirmed((author, schema, table), told.hlc if told else ZERO)) is not None:
+                yield first
     except CorruptStateError:
         yield ZERO
-        return
-    if not wants(schema, table):
-        return
-    for author in set(authors) - {member}:
-        told = mesh.told[member].get((author, schema, table))
-        watermark = ZERO if told is None else told.hlc
-        cursor = stream.cursor if author == mesh.own or stream.offer_cursor is None else stream.offer_cursor
-        if stream.backfills:  # the member is waiting for events that it confirmed or skipped before
-            watermark, cursor = ZERO, 0
-        first = clock_ranges.first_after(mesh.tx, (author, schema, table), watermark, after_position=cursor)
-        if first is not None:
-            yield first
 
 
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:
