@@ -11,6 +11,7 @@ from support.working_copies import adopted, agreed, devices, sync
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.features.adoption import status, working_copy
 from meshnode.features.retention.erasure import forget
+from meshnode.store.tables import skipped_versions
 
 TABLE = "CREATE TABLE t (id TEXT PRIMARY KEY, a, b)"
 
@@ -398,3 +399,16 @@ def test_notes_are_cleared_past_their_limit_once_the_application_is_quiet(tmp_pa
     device.settle()
     assert device.query("SELECT count(*) FROM meshnode_notes") == [(0,)]
     assert signed(device, "DELETE FROM t WHERE id = '1'") == [("1", None)]
+
+
+@pytest.mark.parametrize("last", ["DELETE FROM t", "UPDATE t SET v = 'last'"])
+def test_the_period_of_a_version_that_capture_missed_is_recorded(tmp_path, last):
+    a, _ = adopted(tmp_path, "CREATE TABLE t(id INTEGER PRIMARY KEY, v)", "INSERT INTO t VALUES(1, 'draft')")
+    a.do("UPDATE t SET v = 'missed'")
+    edited_ms = a.time.now_ms
+    a.time.now_ms += 1000
+    a.do(last)
+    a.settle()
+    (row,) = a.bench.sql("SELECT table_no, key FROM meshnode_rows")
+    times = edited_ms - 5, edited_ms + 500, a.time.now_ms + 5
+    assert [a.bench.read(skipped_versions.includes, row, each) for each in times] == [False, True, False]

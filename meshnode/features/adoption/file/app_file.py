@@ -36,6 +36,7 @@ class Note(NamedTuple):
     inserted_ms: int | None = None  # the first insert
     deleted_ms: int | None = None  # the last delete
     seq: int = 0  # the number of the last note
+    first_ms: int | None = None  # the first note
 
 
 class FileRow(NamedTuple):
@@ -195,11 +196,12 @@ def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[
     key = ", ".join(f"k{at}" for at in range(len(table.key)))
     found = db.execute(
         f"SELECT max(at), min(CASE kind WHEN {INSERTED} THEN at END), max(CASE kind WHEN {DELETED} THEN at END),"  # noqa: S608
-        f" max(seq), {key} FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
+        f" max(seq), min(at), {key} FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
         (after, table.number),
     )
-    for written, inserted, deleted, seq, *values in found:
-        note = Note(note_ms(written), inserted and note_ms(inserted), deleted and note_ms(deleted), seq)
+    for written, inserted, deleted, seq, first, *values in found:
+        times = inserted and note_ms(inserted), deleted and note_ms(deleted)
+        note = Note(note_ms(written), *times, seq, note_ms(first))
         yield FileRow(tuple(values), read_row(db, table, values), note)
 
 

@@ -19,7 +19,7 @@ from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, skipped_versions
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.token_keys import birth_token
@@ -71,6 +71,7 @@ class Capture:
         table = self._table
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
+            self._note_skipped((table.no, found[0]), note)
             same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)
@@ -94,6 +95,7 @@ class Capture:
             digest = blake3_256(workspace.context.site + cbor.encode(key))
             key[table.token] = birth_token(note.inserted_ms or note.written_ms, digest[:4])
         row = (table.no, table.encode_key(key))
+        self._note_skipped(row, note)
         before = base_rows.get(self._tx, row)
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
@@ -131,6 +133,9 @@ class Capture:
             )
         if changed or after != before:
             self._save((table.no, found[0]), before, after, note.written_ms)
+
+    def _note_skipped(self, row: RowId, note: Note) -> None:
+        skipped_versions.record(self._tx, row, note.first_ms or note.written_ms, note.written_ms)
 
     def _classify(self, values: Values, before: BaseRow, changed: list[str]) -> tuple[list[str], list[str]]:
         """Split a row's changed columns into those that a user wrote, and those that a migration may have."""
