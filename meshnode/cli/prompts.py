@@ -38,19 +38,25 @@ def ask(question: str) -> bool | None:
 
 
 def choose(question: str, choices: Mapping[str, str]) -> str:
-    """Return the choice that the user gives by number, name or initial. Raises UsageError at end of input."""
+    """Return the name of the choice that the user gives by number, by name, or by the first word of its meaning."""
     print(question, file=sys.stderr)
     answers = {}
     for number, (name, meaning) in enumerate(choices.items(), 1):
-        print(f"  {number}. {name}: {meaning}", file=sys.stderr)
-        answers.update(dict.fromkeys((str(number), name, name[0]), name))
-    while True:
-        print(f"Choose 1 to {len(choices)}: ", end="", file=sys.stderr, flush=True)
-        if not (line := _read_line()):
-            print(file=sys.stderr)
-            raise UsageError("the question was not answered")
-        if (answer := line.decode(errors="replace").strip().lower()) in answers:
-            return answers[answer]
+        print(f"  {number}. {meaning} ({name})", file=sys.stderr)
+        word = meaning.split()[0].strip(":").lower()
+        answers.update(dict.fromkeys((str(number), name, word, word[0]), name))
+    while (answer := read_answer(f"Choose 1 to {len(choices)}:").lower()) not in answers:
+        pass
+    return answers[answer]
+
+
+def read_answer(question: str) -> str:
+    """Return the line that the user types. Raises UsageError at end of input."""
+    print(question, end=" ", file=sys.stderr, flush=True)
+    if not (line := _read_line()):
+        print(file=sys.stderr)
+        raise UsageError("the question was not answered")
+    return line.decode(errors="replace").strip()
 
 
 async def ask_async(question: str) -> bool | None:

@@ -38,6 +38,10 @@ from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptio
 from meshnode.store.tables.definition import quote
 
 _BUSY_S = BUSY_MS / 1000
+_MERGE_WARNING = (
+    "a merge adds rows to every device's file, and cannot see ids inside text or JSON, or numbering that only the "
+    "application keeps unique: keep a copy of the other devices' files until you have checked the result"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +85,7 @@ class _FileFacts:
     store_mesh: bytes | None  # see `_old_store_mesh`
     stamp_mesh: bytes | None  # the mesh in which it was adopted
     has_mark: bool  # it is the file that was released at this path, with the same schema
-    replace_warnings: list[str]
+    answer_warnings: list[str]  # about what the user says its rows are
 
 
 def check_adoptable(path: Path) -> None:
@@ -149,7 +153,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             destinations=[(entries[name].schema, entries[name].name) for name in request.tables or names],
             changes=_changes(file.catalog, file.journal, tables, numbered),
             is_new=active is None,
-            warnings=[*warnings, *(file.replace_warnings if state.existing is Existing.NEW else ())],
+            warnings=[*warnings, *(file.answer_warnings if state.existing == request.existing else ())],
             is_undecided=state.existing is Existing.ASK and state.awaits_peer and not matched >= file.with_rows,
         )
 
@@ -165,7 +169,9 @@ def _read_file(
         store_mesh = None if is_store else _old_store_mesh(db, path)
         choice = table_choice.choose(db, path, options, request.tables, request.local)
         table_choice.check_references(db, choice, request.references or {})
-        is_replaced = request.existing == Existing.NEW
+        warnings = [_MERGE_WARNING] if request.existing == Existing.MERGE else []
+        if request.existing == Existing.NEW:
+            warnings = table_choice.replace_warnings(db, choice, options)
         return _FileFacts(
             catalog=catalog,
             journal=setup.journal_mode(db),
@@ -174,7 +180,7 @@ def _read_file(
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
             has_mark=known is not None and 0 < known.state.released_mark == app_file.schema_version(db),
-            replace_warnings=table_choice.local_children_warnings(db, choice, options) if is_replaced else [],
+            answer_warnings=warnings,
         )
 
 

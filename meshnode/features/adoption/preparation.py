@@ -18,6 +18,7 @@ from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import announce, empty_file, table_set
+from meshnode.features.adoption.questions import flags
 from meshnode.features.adoption.session import FileChangedError, Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
@@ -30,7 +31,6 @@ from meshnode.store.tables.pending_rows import RowId
 
 AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
 AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
-AWAITS_TABLES: Final = "its rows are not replaced until another device has adopted a database with these tables"
 AWAITS_CONTENT: Final = "its rows are not signed until the large values of the mesh's matching rows have arrived"
 
 
@@ -106,8 +106,11 @@ class Preparation:
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
         if tables and session.state.awaits_peer and not session.host.caught_up():
             return AWAITS_PEER
-        if tables and session.state.existing is Existing.NEW and not session.run(_has_mesh_tables):
-            return AWAITS_TABLES
+        if session.state.existing is Existing.NEW and (unshared := session.run(partial(_unshared, tables))):
+            return (
+                f"its rows are not replaced until another device syncs {', '.join(map(repr, unshared))}, which would "
+                f"be left empty: adopt the database there, or run `meshnode adopt` with {flags('--local', unshared)}"
+            )
         waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
         if waiting:
             return AWAITS_CONTENT
@@ -158,6 +161,10 @@ class Preparation:
 
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
         """Follow the mesh's key forms and the node's tables. Return the definitions of tables that the file lacks."""
+        if state.inode != self._session.inode:  # a file that was rebuilt from a dump has edits without notes
+            for no in (no for no, each in workspace.bindings.items() if state.inode and not each.scan):
+                bindings.set_scan(workspace.tx, workspace.file_no, Scan.COMPARE, only=no)
+            state.inode = self._session.inode
         for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):
             if not bindings.has_events(workspace.tx, table.no):
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.MATCH, only=table.no)
@@ -194,7 +201,11 @@ class Preparation:
     ) -> None:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
         session, known = self._session, state.position
-        matching = any(
+        # A store from a backup may still wait to match a file that has synced since.
+        has_synced = (
+            stamp is not None and stamp.position.file_id == known.file_id and stamp.position.count > known.count
+        )
+        matching = not has_synced and any(
             each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
         )
         if known.file_id and (not matching or state.existing is Existing.UNIDENTIFIED):
@@ -265,11 +276,14 @@ class Preparation:
         ]
 
 
-def _has_mesh_tables(workspace: Workspace) -> bool:
-    """Return whether any of the file's tables has rows in the mesh, or is in another member's file."""
-    tables = workspace.tables.values()
-    sites = {site for each in tables for site, _, _ in workspace.mesh.table(each.schema, each.name).in_files()}
-    return bool(sites - {workspace.context.site}) or any(bindings.has_events(workspace.tx, each.no) for each in tables)
+def _unshared(tables: list[BoundTable], workspace: Workspace) -> list[str]:
+    """Return the names of the tables that have no rows in the mesh, and that no other member's file syncs."""
+
+    def is_shared(table: BoundTable) -> bool:
+        sites = {site for site, _, _ in workspace.mesh.table(table.schema, table.name).in_files()}
+        return bool(sites - {workspace.context.site}) or bindings.has_events(workspace.tx, table.no)
+
+    return sorted(table.app.name for table in tables if not is_shared(table))
 
 
 def _supply_content(row: Values, workspace: Workspace) -> None:

@@ -68,6 +68,7 @@ class Session:
         self.now_ms = 0
         self.has_deferred = False
         self.schema_version = -1
+        self.inode = 0  # as of the start of the round
         self.present: set[str] = set()  # the folded names of the file's schema objects
         self.backup: Path | None = None  # the copy that was made before the file's rows were replaced
         self.ledgers: list[str] = []  # the queries that read the file's version

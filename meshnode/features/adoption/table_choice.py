@@ -44,7 +44,10 @@ def choose(
     unable = {name: why for name, why in local.items() if why != schema.NOT_CHOSEN and name not in left_out}
     # Refusing would not stop a table that syncs already.
     if unasked := [each for each in lacking if each.parent in unable and each.table not in options.tables]:
-        raise RegistrationError(_half_schema_text(unasked, unable))
+        children, added = {each.table for each in unasked}, {table.name for table in tables}.difference(options.tables)
+        while further := missing_parents(db, added - children, children, options.references):
+            children.update(each.table for each in further)
+        raise RegistrationError(_half_schema_text(unasked, sorted(children), unable))
     warnings = [f"{each.text}, which stays local, so other devices get rows without their parents" for each in lacking]
     return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables)])
 
@@ -62,17 +65,18 @@ def check_references(db: sqlite3.Connection, choice: Choice, references: Mapping
             raise UsageError(f"invalid reference {column}={parent}: the parent must be a table with a one-column key")
 
 
-def local_children_warnings(db: sqlite3.Connection, choice: Choice, options: FileOptions) -> list[str]:
-    """Name the local tables whose rows would refer to other parents once the mesh's rows have replaced the file's."""
+def replace_warnings(db: sqlite3.Connection, choice: Choice, options: FileOptions) -> list[str]:
+    """Name the local tables that refer to rows which the mesh's will replace."""
     links = missing_parents(db, choice.local, [table.name for table in choice.tables], options.references)
-    return [
-        f"{each.text}, whose rows are replaced; its own table stays local, and keeps what ON DELETE does not remove"
-        for each in links
-    ]
+    text = (
+        f"rows in the local tables {', '.join(sorted({each.table for each in links}))} refer to rows that are "
+        "replaced: ON DELETE applies to them, and any that remain may point to other rows afterwards"
+    )
+    return [text] if links else []
 
 
-def _half_schema_text(lacking: Sequence[MissingParent], reasons: Mapping[str, str]) -> str:
-    children, parents = sorted({each.table for each in lacking}), sorted({each.parent for each in lacking})
+def _half_schema_text(lacking: Sequence[MissingParent], children: Sequence[str], reasons: Mapping[str, str]) -> str:
+    parents = sorted({each.parent for each in lacking})
     found = [*(each.text for each in lacking), *(f"table {name!r} cannot sync: {reasons[name]}" for name in parents)]
     text = (
         f"nothing was adopted, because rows would sync without the rows that they refer to: {'; '.join(found)}. "

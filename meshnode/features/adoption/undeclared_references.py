@@ -30,10 +30,11 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
     """Raise QuestionError if a suspect holds one of these keys, which are given by table."""
     if not any(keys.values()) or not (affected := suspects.referring_to(keys)):
         return
-    synced = {table.app.name for table in session.tables}
+    synced = {table.app.name for table in session.tables if len(table.app.key) == 1}
     others = (each for each in suspects.plausible if each.parents[0] in synced)
     table = next(parent for parent in affected[0].parents if parent in keys)
-    raise questions.about_references(table, sorted({*affected, *others}))
+    answerable = (each if each.likely in synced else each._replace(likely="") for each in {*affected, *others})
+    raise questions.about_references(table, sorted(answerable))
 
 
 def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edit], hidden: ValueSets) -> None:

@@ -27,7 +27,7 @@ from meshnode.features.adoption.sync import checkout, signing
 from meshnode.features.adoption.sync.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure_store
-from meshnode.store.tables.adopted_files import FileState
+from meshnode.store.tables.adopted_files import Existing, FileState
 from meshnode.store.tables.pending_rows import RowId
 
 UNLINKED: Final = "unlinked"
@@ -83,7 +83,7 @@ class WorkingCopy:
 
         With `only_if_written`, the store is not used unless the file has changed since the last round.
         """
-        asked = None
+        asked, self.session.inode = None, app_file.inode(self._path)
         try:
             with app_file.open_file(self._path) as db:
                 step = Step() if only_if_written and self._is_captured(db) else self._step(db)
@@ -108,6 +108,7 @@ class WorkingCopy:
         session = self.session
         self._preparation.run(db, self._sign_all)
         await_version(session, db)
+        is_new = session.state.existing is Existing.NEW  # its position must move on, to show that it was replaced
         version, was_behind = session.state.version, session.is_behind
         with app_file.transaction(db):
             session.verify(db)
@@ -126,7 +127,7 @@ class WorkingCopy:
             self._unsigned |= session.update(follow_up.retry_waiting)
         if self._sign():
             return Step(more=True)
-        plan = self._check_out(db, force=overflowed or self._notes_are_due())
+        plan = self._check_out(db, force=overflowed or (is_new and captured) or self._notes_are_due())
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
         waits = plan.delayed or plan.awaits_repair or session.has_deferred or bool(session.state.recount)

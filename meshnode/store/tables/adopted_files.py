@@ -95,6 +95,7 @@ class FileState(msgspec.Struct, kw_only=True):
     """How far capture and checkout have come."""
 
     position: Position = Position()
+    inode: int = 0  # it changes if another file is moved to the path
     planned: Position | None = None  # a checkout that the store has recorded and the file may not have committed
     note: tuple[int, float] | None = None  # number and time of the last captured note
     note_before_match: tuple[int, float] | None = None  # `note` from before the file was matched again

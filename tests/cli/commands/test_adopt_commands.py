@@ -54,8 +54,12 @@ SONGS = "SELECT albums.name, songs.name FROM songs JOIN albums ON albums.id = al
     [
         ([("Choose 1 to 3:", b"what\n"), ("Choose 1 to 3:", b"new\n")], [("a", "a")]),
         ([("Choose 1 to 3:", b"3\n"), ("Is all of that right? [y/N]", b"y\n")], [("a", "a"), ("b", "b")]),
+        (
+            [("Choose 1 to 3:", b"merge\n"), ("right? [y/N]", b"n\n"), ("songs.album [albums]:", b"-\n")],
+            [("a", "a")],
+        ),
     ],
-    ids=["new", "separate"],
+    ids=["new", "separate", "corrected"],
 )
 async def test_a_terminal_asks_a_device_that_joined_about_its_file(typed, songs, tmp_path):
     paths = [tmp_path / f"{name}.db" for name in "ab"]

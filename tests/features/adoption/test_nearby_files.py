@@ -18,7 +18,14 @@ def warnings_for(folder, value, files=()):
 
 @pytest.mark.parametrize(
     "value",
-    ["scans/2030/tax form.pdf", "scans\\2030", "{}/scans/2030/tax form.pdf", "tax form.pdf", "see <img src=cover.png>"],
+    [
+        "scans/2030/tax form.pdf",
+        "scans\\2030",
+        "{}/scans/2030/tax form.pdf",
+        "tax form.pdf",
+        "file://{}/scans/2030/tax%20form.pdf",
+        "see <img src=cover.png>",
+    ],
 )
 def test_a_column_that_names_nearby_files_is_reported(value, tmp_path):
     (warning,) = warnings_for(tmp_path, value, ["scans/2030/tax form.pdf", "media/cover.png"])

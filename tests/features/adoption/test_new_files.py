@@ -7,7 +7,8 @@ from itertools import count
 import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
-from meshnode.features.adoption.sync import batches, replacing
+from meshnode.features.adoption.sync import batches, bindings, replacing
+from meshnode.store.tables import adopted_files
 
 BOOK = """CREATE TABLE ledger (uid TEXT PRIMARY KEY NOT NULL); CREATE TABLE posting (uid TEXT PRIMARY KEY, cents);
 INSERT INTO ledger VALUES ('{0}{0}{0}{0}-0001');"""
@@ -70,7 +71,7 @@ def test_rows_that_were_written_while_the_file_waited_are_in_the_backup(tmp_path
     a.do(BOOK.format(1)), b.do(BOOK.format(2))
     b.adopt(existing="replace")
     b.do("INSERT INTO posting VALUES ('typed meanwhile', 1)")
-    assert "until another device has adopted" in b.settle(strict=False)
+    assert "until another device syncs 'ledger', 'posting'" in b.settle(strict=False)
     assert len(b.query("SELECT * FROM ledger, posting")) == 1
 
     a.adopt()
@@ -80,6 +81,35 @@ def test_rows_that_were_written_while_the_file_waited_are_in_the_backup(tmp_path
     with closing(sqlite3.connect(backups(b)[-1])) as backup:
         assert backup.execute("SELECT uid FROM posting").fetchall() == [("typed meanwhile",)]
     assert b.bench.sql("SELECT count(*) FROM meshnode_notices WHERE kind = 'replaced'") == [(1,)]
+
+
+def test_a_table_that_no_other_device_syncs_is_not_emptied(tmp_path):
+    settings = "CREATE TABLE settings (name TEXT PRIMARY KEY); INSERT INTO settings VALUES ('own')"
+    a, b = created_separately(tmp_path, BOOK, second=settings)
+    b.adopt(existing="replace")
+    assert "--local settings" in b.settle(strict=False)
+    b.adopt(local=["settings"])
+    assert agreed([a, b], "SELECT * FROM ledger") == [("1111-0001",)]
+    assert b.query("SELECT * FROM settings") == [("own",)]
+
+
+def test_a_store_from_before_the_replacement_does_not_repeat_it(tmp_path):
+    a, b = devices(tmp_path)
+    a.do(BOOK.format(1)), b.do(BOOK.format(2))
+    b.adopt(existing="replace")
+    (waiting,) = b.bench.read(adopted_files.read_all)
+    a.adopt()
+    b.receive(a)
+    sync(a, b)
+    b.do("INSERT INTO posting VALUES ('later', 1)")
+
+    def restore(_, tx):
+        adopted_files.save_state(tx, waiting.no, waiting.state)
+        bindings.set_scan(tx, waiting.no, bindings.Scan.MATCH)
+
+    b.transact(restore)
+    b.restart()
+    assert agreed([a, b], "SELECT uid FROM posting") == [("later",)]
 
 
 def test_replace_has_no_effect_on_a_file_that_syncs(tmp_path):

@@ -83,6 +83,14 @@ def test_a_save_by_rename_pauses_until_the_user_says_that_it_has_edits(key, born
     assert agreed([a, b], VALUES) == [("added",), ("edited",), ("two",)]
 
 
+def test_an_edited_dump_that_keeps_the_triggers_is_scanned(tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format("TEXT"), ROWS)
+    with b.app() as db:
+        dump = "".join(db.iterdump())
+    save_by_rename(b, dump.replace("'one'", "'edited'"))
+    assert agreed([a, b], VALUES) == [("edited",), ("two",)]
+
+
 def test_a_file_with_another_root_pauses(tmp_path):
     a, b = adopted(tmp_path, SCHEMA.format("TEXT"), "INSERT INTO t VALUES ('0a1b2c3d4e', 'root')")
     save_by_rename(b, SCHEMA.format("TEXT") + "; INSERT INTO t VALUES ('9f8e7d6c5b', 'root')")

@@ -52,6 +52,7 @@ def merging(folder, schema, rows):
 
 
 PEOPLE = "CREATE TABLE people (id INTEGER PRIMARY KEY, name); INSERT INTO people VALUES (1, 'x'), (2, 'y'), (3, 'z');"
+PETS = "CREATE TABLE pets (id INTEGER PRIMARY KEY); INSERT INTO pets VALUES (1);"
 CHECKS = "CREATE TRIGGER t BEFORE INSERT ON job BEGIN SELECT {}; END"
 
 
@@ -59,10 +60,12 @@ CHECKS = "CREATE TRIGGER t BEFORE INSERT ON job BEGIN SELECT {}; END"
     ("script", "expected"),
     [
         ("CREATE TABLE job (person INTEGER)", {"job.person": "people"}),
-        (
-            "CREATE TABLE job (PersonID INTEGER, billed_person_id)",
-            {"job.PersonID": "people", "job.billed_person_id": "people"},
-        ),
+        ("CREATE TABLE job (PersonID INTEGER, other_site_person_id)", {"job.PersonID": "people"}),
+        ("CREATE TABLE job (site_person_id); INSERT INTO job VALUES (2), (70), (80)", {"job.site_person_id": ""}),
+        ("CREATE TABLE job (object_type, object_id); INSERT INTO job VALUES ('x', 1)", {"job.object_id": ""}),
+        (PETS + "CREATE TABLE job (entity_id); INSERT INTO job VALUES (1)", {"job.entity_id": ""}),
+        (PETS + "CREATE TABLE job (made_by); INSERT INTO job VALUES (1)", {"job.made_by": "people"}),
+        ("CREATE TABLE pick (parentid, child, PRIMARY KEY (parentid, child))", {}),
         ("CREATE TABLE job (owner INTEGER); INSERT INTO job VALUES (2)", {"job.owner": "people"}),
         ("CREATE TABLE job (pid TEXT); INSERT INTO job VALUES ('2')", {"job.pid": "people"}),
         ("CREATE TABLE job (who);" + CHECKS.format("1 FROM people WHERE id = NEW.who"), {"job.who": "people"}),

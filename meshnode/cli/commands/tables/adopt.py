@@ -25,16 +25,16 @@ from meshnode.api.views.common import SuspectView, parse_class, parse_table
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_one, print_warnings, printable
 from meshnode.cli.progress import progress
-from meshnode.cli.prompts import ask, choose
+from meshnode.cli.prompts import ask, choose, read_answer
 from meshnode.errors import UsageError
 from meshnode.model.formatting import pluralize, quoted
 
 _POLL_S = 0.2
-_ORIGINS = {  # each answer's `--existing`, and what it means
-    "new": ("replace", "the application has just created it; back it up, and give it the mesh's rows"),
-    "copy": ("copy", "it is a copy of another device's file; where they differ, the mesh wins"),
-    "separate": ("merge", "it was used separately; add its rows to the mesh's"),
-    "edited": ("edited", "it synced before and has been changed since; sync those changes"),
+_ORIGINS = {
+    "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
+    "copy": "Copy of another device's file. Where they differ, the mesh wins",
+    "merge": "Separate database that was in use. Add its rows to the mesh's",
+    "edited": "Edited since it last synced. Sync those changes",
 }
 
 
@@ -109,32 +109,38 @@ def _adopt_once(options: argparse.Namespace, references: dict[str, str]) -> Adop
 
 
 def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
-    """Adopt the file, and put its questions to the user for as long as they answer them."""
+    """Adopt the file, and put its questions to the user."""
     preview = argparse.Namespace(**{**vars(options), "dry_run": True})
     if options.existing is None and _adopt_once(preview, references).question == "existing":
         options.existing = _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
     view = first = _adopt_once(options, references)
     while True:
         if view.question == "existing" and options.existing is None:
-            options.existing = _ask_origin(f"The file is paused: {printable(view.waiting)}.", may_be_edited=True)
-        elif view.question == "references" and _accepts_likely_answers(view.suspects):
-            references.update({each.column: each.likely for each in view.suspects})
+            options.existing = _ask_origin("This database does not match the mesh's rows.", may_be_edited=True)
+        elif view.question == "references":
+            references.update(_ask_references(view.suspects))
         else:
             return replace(view, changes=first.changes, backup=view.backup or first.backup)
         view = _adopt_once(options, references)
 
 
 def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
-    choices = {name: meaning for name, (_, meaning) in _ORIGINS.items() if may_be_edited or name != "edited"}
-    return _ORIGINS[choose(f"{reason} What is it?", choices)][0]
+    choices = {name: meaning for name, meaning in _ORIGINS.items() if may_be_edited or name != "edited"}
+    return choose(f"{reason} What is it?", choices)
 
 
-def _accepts_likely_answers(suspects: Sequence[SuspectView]) -> bool:
+def _ask_references(suspects: Sequence[SuspectView]) -> dict[str, str]:
     print("Some rows must be hidden, merged or renumbered, and these columns may refer to them:", file=sys.stderr)
     for each in suspects:
         answer = f"refers to {each.likely}" if each.likely else "is no reference"
         print(printable(f"  {each.column} {answer} ({each.evidence})"), file=sys.stderr)
-    return bool(ask("Is all of that right?"))
+    answers = {each.column: each.likely for each in suspects}
+    if not ask("Is all of that right?"):
+        print("Name the table that each refers to, or - for none. Enter keeps the suggestion.", file=sys.stderr)
+        for column, likely in answers.items():
+            typed = read_answer(printable(f"  {column} [{likely or '-'}]:"))
+            answers[column] = "" if typed == "-" else typed or likely
+    return answers
 
 
 async def _adopt(node: Operations, options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:

@@ -38,7 +38,10 @@ def missing_parents(
     sql = 'SELECT "from", "table" FROM pragma_foreign_key_list(?, \'main\') WHERE seq = 0'
     found = [MissingParent(table, *row) for table in children for row in db.execute(sql, (table,)).fetchall()]
     found += [MissingParent(*name.rpartition(".")[::2], parent) for name, parent in answers.items()]
-    found += [MissingParent(*each[:2], each.likely, each.evidence) for each in Suspects(db, answers).plausible]
+    for each in Suspects(db, answers).all:
+        is_local_anyway = each.tied and all(fold(name) in parents for name in each.tied)
+        parent = each.tied[0] if is_local_anyway else each.likely
+        found.append(MissingParent(each.table, each.column, parent, each.evidence))
     return sorted(
         each._replace(parent=parents[fold(str(each.parent))])
         for each in found

@@ -10,9 +10,9 @@ from meshnode.features.adoption.file.sql_text import fold
 
 _ID_WORDS: Final = frozenset(("id", "guid", "uuid", "uid", "key", "ref", "fk"))
 _NUMBER_WORDS: Final = frozenset(("no", "nr", "num", "number", "code"))
-_ROLE_WORDS: Final = frozenset(
-    ("parent", "owner", "author", "creator", "assignee", "user", "sender", "recipient", "source", "target", "by")
-)
+_PERSON_ROLES: Final = frozenset(("owner", "author", "creator", "assignee", "user", "sender", "recipient", "by"))
+_ROLE_WORDS: Final = _PERSON_ROLES | {"parent", "source", "target"}
+_PERSONS: Final = frozenset(("user", "person", "member", "account", "contact", "employee"))
 _NOT_IDS: Final = frozenset(("paid", "valid", "invalid", "void", "grid", "solid", "uuid", "guid", "uid"))
 _IRREGULAR: Final = {"people": "person", "children": "child"}
 
@@ -45,8 +45,10 @@ class ColumnName:
         self.is_id = ends_in_id or (len(words) > 1 and not _ID_WORDS.isdisjoint((words[0], last)))
         self.is_role = self.is_id or last in _ROLE_WORDS  # it says that it holds ids, if not whose
         self.is_plural = last.endswith("s") or last in _IRREGULAR
-        self._initial = letters[0] if ends_in_id and len(letters) in range(3, 6) else None
+        self._initial = letters[0] if ends_in_id and len(letters) in (3, 4) else None
         subject = [word for word in words if word not in _ID_WORDS] or words
+        self.type_column = f"{subject[0]}type"  # the name of one that would say which table it refers to
+        self._is_person = subject[-1] in _PERSON_ROLES
         self._subjects = {letters, letters.removesuffix("id"), "".join(subject)}
         self._counted = "".join(words[:-1]) if last in _NUMBER_WORDS else None
         self._last = subject[-1].removesuffix("id") if len(subject) > 1 and not self.is_plural else None
@@ -60,6 +62,10 @@ class ColumnName:
         if not self._subjects.isdisjoint(table.model_stems):
             return Match.NONE if is_own else Match.MODEL
         return Match.LAST_WORD if self._last in table.stems or self._last in table.model_stems else Match.NONE
+
+    def suggests(self, table: TableName) -> bool:
+        """Return whether the name abbreviates a table's, or is a role that its rows could play."""
+        return self.abbreviates(table) or (self._is_person and not _PERSONS.isdisjoint(table.model_stems))
 
     def abbreviates(self, table: TableName) -> bool:
         """Return whether the name is the table's initial and `id`, as `fid` is for `folder`."""

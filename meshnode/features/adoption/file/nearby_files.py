@@ -10,6 +10,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.store.tables.definition import quote
@@ -57,7 +58,7 @@ def named_files(db: sqlite3.Connection, path: Path, tables: Iterable[AppTable]) 
     folder, found = path.parent, {}
     below = dict(islice(_list_files(folder, path.name), _LISTED))
     for table in tables:
-        texts = (f"CASE typeof({name}) WHEN 'text' THEN substr({name}, 1, ?) END" for name in map(quote, table.names))
+        texts = (f"CAST(substr({name}, 1, ?) AS TEXT)" for name in map(quote, table.names))  # a path may be a BLOB
         sql = f"SELECT {', '.join(texts)} FROM {table.quoted} LIMIT {_SAMPLE_ROWS}"  # noqa: S608
         rows = db.execute(sql, [_SAMPLE_CHARS] * len(table.names)).fetchall()
         for at, column in enumerate(table.names):
@@ -69,7 +70,8 @@ def named_files(db: sqlite3.Connection, path: Path, tables: Iterable[AppTable]) 
 
 def _named_file(text: str, folder: Path, below: dict[str, str]) -> str | None:
     """Return the file that a value is the path of, or mentions by name as a page does its images."""
-    slashed = text.replace("\\", "/").removeprefix("file://").removeprefix(folder.as_posix() + "/").removeprefix("./")
+    text = unquote(text.removeprefix("file://")) if text.startswith("file://") else text
+    slashed = text.replace("\\", "/").removeprefix(folder.as_posix() + "/").removeprefix("./")
     # Only what lies below the folder is looked at: any other path could lead to a network share.
     is_below = "/" in slashed.strip("/") and not re.search(r"^/|:|\.\.|[\0\n]", slashed)
     if is_below and os.path.exists(folder / slashed):

@@ -8,7 +8,8 @@ Everything here is a guess, so it only ever leads to a question. The clues, stro
     values    its values are keys of the table
 
 A column with one of the first two is not tried against other tables. Small integers are keys of almost every table,
-so by themselves they count only in bulk or under an index, and never make a likely answer.
+so by themselves they count only in bulk or under an index, and never make a likely answer. Nor does a
+clue that fits several tables equally.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.features.adoption.file import ledgers, sql_text
-from meshnode.features.adoption.file.naming import ColumnName, Match, TableName
+from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.store.tables.affinity import Affinity, affinity_of
@@ -51,6 +52,7 @@ class Suspect(NamedTuple):
     parents: tuple[str, ...]  # the tables that it may refer to, likeliest first
     likely: str  # the first of them, or empty if it is more likely no reference
     evidence: str
+    tied: tuple[str, ...]  # the tables that would each be likely, if the others did not fit as well
 
     @property
     def name(self) -> str:
@@ -105,6 +107,11 @@ class Suspects:
         self._incoming, self._hidden = incoming or {}, hidden or {}
 
     @property
+    def all(self) -> list[Suspect]:
+        """Every column that has a clue."""
+        return [each for each, _ in self._found]
+
+    @property
     def plausible(self) -> list[Suspect]:
         """The suspects that are worth a question."""
         return [each for each, is_plausible in self._found if is_plausible]
@@ -127,7 +134,7 @@ class Suspects:
         for column in self._undeclared_columns():
             clues = self._direct_clues(column)
             if not any(each.is_likely for each in clues.values()):  # the name may be a coincidence
-                clues.update(self._value_clues(column))
+                clues = {**self._value_clues(column), **clues}
             if clues:
                 found.append(_best(column, clues))
         return found
@@ -153,13 +160,16 @@ class Suspects:
             match = naming.match(parent.naming, is_own=parent is table)
             if is_primary and match is not Match.WHOLE:  # a key refers to another only in a one-to-one relation
                 continue
-            if not (name in compared or (match and (parent.key or naming.is_id))):
+            if not (name in compared or (match and (parent.key or (naming.is_id and parent is not table)))):
                 continue
             keys = self._keys_among(parent, {*map(_as_integer, values), *values})
-            is_clear = name in compared or naming.is_id or (match is Match.WHOLE and not naming.is_plural)
-            holds = bool(keys) if values and parent.key else is_clear and _is_comparable(column, parent)
+            if values and parent.key:
+                is_plausible, is_likely = bool(keys), 2 * len(keys) >= len(values)
+            else:  # `discogs_album_id` needs values to back it
+                is_clear = match >= Match.MODEL and (naming.is_id or (match is Match.WHOLE and not naming.is_plural))
+                is_plausible = is_likely = (name in compared or is_clear) and _is_comparable(column, parent)
             evidence = [compared.get(name, ""), "its name" * bool(match), _count(keys, values, parent)]
-            clues[name] = _Clue((holds, name in compared, match, len(keys)), evidence, holds, holds)
+            clues[name] = _Clue((is_likely, name in compared, match, len(keys)), evidence, is_likely, is_plausible)
         return clues
 
     def _value_clues(self, column: _Column) -> dict[str, _Clue]:
@@ -173,17 +183,21 @@ class Suspects:
         return {each.name: clue for each in parents if (clue := judge(column, each))}
 
     def _role_clue(self, column: _Column, parent: _Table) -> _Clue | None:
-        values, is_short = column.values, column.naming.abbreviates(parent.naming)
+        table, naming, values = column.table, column.naming, column.values
         keys = self._keys_among(parent, {*map(_as_integer, values), *values})
         if not (keys or _is_comparable(column, parent)):
             return None
+        evidence = ["its name suggests ids", _count(keys, values, parent)]
         if values:
-            is_likely = 2 * len(keys) >= len(values) or any(map(_is_rare, keys))
+            is_likely = len(keys) == len(values) or any(map(_is_rare, keys))
         else:
-            is_likely = is_short and "int" in column.table.types[column.name]
-        is_related = parent is not column.table and not parent.naming.stems.isdisjoint(column.table.naming.words)
-        score = (is_likely, len(keys), is_short, is_related, parent is not column.table)
-        return _Clue(score, ["its name", _count(keys, values, parent)], is_likely, is_likely or bool(keys))
+            is_likely = naming.abbreviates(parent.naming) and "int" in table.types[column.name]
+        siblings = ("".join(split_words(each)).removesuffix("id") for each in table.types)
+        if not {naming.type_column, "contenttype"}.isdisjoint(siblings):
+            is_likely, evidence = False, [*evidence, "but another column may say which table it means"]
+        is_related = parent is not table and not parent.naming.stems.isdisjoint(table.naming.words)
+        score = (is_likely, len(keys), naming.suggests(parent.naming), is_related, parent is not table)
+        return _Clue(score, evidence, is_likely, is_plausible=bool(keys))
 
     def _value_clue(self, column: _Column, parent: _Table) -> _Clue | None:
         table, values = column.table, column.values
@@ -235,8 +249,9 @@ def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
     best = clues[parents[0]]
     tied = [name for name in parents[1:] if clues[name].score == best.score]
     evidence = filter(None, [*best.evidence, f"it fits {' and '.join(tied[:3])} as well" * bool(tied)])
-    likely = parents[0] if best.is_likely else ""
-    return Suspect(column.table.name, column.name, (*parents,), likely, ", ".join(evidence)), best.is_plausible
+    likely = parents[0] if best.is_likely and not tied else ""
+    equals = (parents[0], *tied) if best.is_likely and tied else ()
+    return Suspect(column.table.name, column.name, (*parents,), likely, ", ".join(evidence), equals), best.is_plausible
 
 
 def _count(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
