@@ -56,7 +56,7 @@ SONGS = "SELECT albums.name, songs.name FROM songs JOIN albums ON albums.id = al
         ([("Choose 1 to 3:", b"3\n"), ("Is all of that right? [y/N]", b"y\n")], [("a", "a"), ("b", "b")]),
         (
             [("Choose 1 to 3:", b"merge\n"), ("right? [y/N]", b"n\n"), ("songs.album [albums]:", b"-\n")],
-            [("a", "a")],
+            [("a", "a"), ("a", "b")],  # the column keeps its number
         ),
     ],
     ids=["new", "separate", "corrected"],
