@@ -11,7 +11,8 @@ RECEIVED: Final = "received"
 SENT: Final = "sent"
 _CONTROL: Final = ("hello", "introduce", "ack", "nak", "watermarks", "links", "progress", "backlog", "request", "bye")
 _EVENTS: Final = ("open", "batch", "live", "offer", "records", "answered")
-KINDS: Final = frozenset((*_CONTROL, *_EVENTS))
+_CHECKSUMS: Final = ("checksums-ask", "checksums-tell")
+KINDS: Final = frozenset((*_CONTROL, *_EVENTS, *_CHECKSUMS))
 _AT = 3  # offset of the tag in a frame's CBOR: after the map header and the key "t", which always sorts first
 
 

@@ -26,7 +26,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
+from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState, Position
 from meshnode.store.tables.pending_rows import RowId
 
 AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
@@ -210,10 +210,7 @@ class Preparation:
         )
         if known.file_id and (not matching or state.existing is Existing.UNIDENTIFIED):
             state.pristine = not setup.has_traces(catalog)
-            # Only triggers that have always been there prove that every write since the copy was made has a note.
-            is_watched = not state.pristine and all(setup.is_watched(catalog, table) for table in tables)
-            is_of_mesh = stamp is None or stamp.mesh_id == session.mesh_id
-            state.existing = Existing.COPY if is_watched and is_of_mesh else Existing.UNIDENTIFIED
+            state.existing = Existing.COPY if self._is_copy(known, catalog, stamp, tables) else Existing.UNIDENTIFIED
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
             state.modified_ms = state.released_ms = 0
@@ -223,6 +220,16 @@ class Preparation:
         state.version = state.table_names = None  # a difference now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
         self._in_file.clear()
+
+    def _is_copy(self, known: Position, catalog: Catalog, stamp: Stamp | None, tables: list[AppTable]) -> bool:
+        """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note."""
+        if stamp is not None:
+            position = stamp.position
+            if (position.file_id, position.count) == (known.file_id, known.count) and position != known:
+                return True  # a repair has changed the position on purpose, and may have left out the triggers
+            if stamp.mesh_id != self._session.mesh_id:
+                return False
+        return setup.has_traces(catalog) and all(setup.is_watched(catalog, table) for table in tables)
 
     def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str]) -> None:
         session = self._session

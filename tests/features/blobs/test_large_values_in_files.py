@@ -5,6 +5,7 @@ from support.blobs import data, stall, supply
 from support.working_copies import adopted, agreed, devices, open_conflicts, sync
 
 from meshnode.errors import UsageError
+from meshnode.features.adoption.migrations.created_tables import TableWaits
 from meshnode.features.adoption.preparation import AWAITS_CONTENT
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.batches import next_batch
@@ -202,7 +203,10 @@ def test_a_chain_of_rows_is_followed_once(tmp_path, monkeypatch, last):
     stall(b.bench.engine, data(1))
     loaded, load = [], store_rows.load
     monkeypatch.setattr(store_rows, "load", lambda *row: loaded.append(row) or load(*row))
-    batch = b.copy.session.run(next_batch)
+    session = b.copy.session
+    batch = session.run(
+        lambda workspace: next_batch(workspace, TableWaits(workspace, session.options, session.present))
+    )
     assert len(batch.rows) == (101 if last == "NULL" else 2)
     assert len(loaded) <= 101
 
