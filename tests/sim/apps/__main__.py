@@ -1,0 +1,54 @@
+"""Simulate applications on adopted files: `python tests/sim/apps --seed 17 [--seeds 100] [--trace] [--shrink]`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+
+sys.path[0] = str(Path(__file__).parents[2])
+
+from sim.apps.plan import FEATURES, plan_of
+from sim.apps.run import Outcome, run
+
+
+def shrink(outcome: Outcome) -> Outcome:
+    """Drop steps for as long as the same checker fails."""
+    checker, size = outcome.findings[0].checker, len(outcome.plan.steps)
+    while size > 1:
+        size = (size + 1) // 2
+        for start in reversed(range(0, len(outcome.plan.steps), size)):
+            steps = outcome.plan.steps
+            smaller = run(replace(outcome.plan, steps=steps[:start] + steps[start + size :]))
+            if checker in smaller.failed:
+                outcome = smaller
+    return outcome
+
+
+def main() -> int:
+    """Return exit code 1 if any seed fails."""
+    parser = argparse.ArgumentParser(prog="python tests/sim/apps", description=__doc__)
+    parser.add_argument("--seed", type=int, default=1, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=1, help="how many seeds")
+    parser.add_argument("--features", nargs="*", choices=FEATURES, help="use these instead of the seed's choice")
+    parser.add_argument("--steps", nargs="*", type=int, help="run only these steps")
+    parser.add_argument("--trace", action="store_true", help="print what happens")
+    parser.add_argument("--shrink", action="store_true", help="look for fewer steps that fail too")
+    options = parser.parse_args()
+    failed, happened = Counter[str](), Counter[str]()
+    for seed in range(options.seed, options.seed + options.seeds):
+        outcome = run(plan_of(seed, options.features, options.steps), tell=print if options.trace else None)
+        failed.update(outcome.failed)
+        happened += outcome.happened
+        if outcome.findings:
+            print((shrink(outcome) if options.shrink else outcome).text, flush=True)
+    print(f"{options.seeds} seeds; failures by checker: {dict(failed)}")
+    for name in sorted(happened):
+        print(f"{happened[name]:7} {name}")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,272 @@
+"""What must hold once the mesh has healed. Each checker is a function that yields its findings."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from meshnode import Attachment
+from meshnode.api.views.conflicts import ConflictView, SideView
+from meshnode.errors import MeshError
+from sim.apps.device import Device
+from sim.apps.history import Rows, View, Write, key_of
+from sim.apps.mesh import Mesh, describe
+from sim.apps.schema import CONVERSION, columns_of
+
+HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
+RESOLVED_PER_DEVICE: Final = 8
+CONTENT_WAIT_S: Final = 5
+
+
+class Finding(NamedTuple):
+    """A broken promise."""
+
+    text: str
+    write: Write | None = None
+    conflict: ConflictView | None = None
+    checker: str = ""
+
+
+class Unsynced(Exception):
+    """`wait` failed, or succeeded although the files differ. The other checkers need equal files."""
+
+    def __init__(self, finding: Finding) -> None:
+        super().__init__(finding.text)
+        self.finding = finding
+
+
+async def check_synced(mesh: Mesh) -> None:
+    """`wait` ends, and when it has succeeded on every device the files are equal."""
+    if problem := await mesh.wait():
+        raise Unsynced(Finding(problem, checker="wait_ends"))
+    first, *others = mesh.members
+    for other in others:
+        for (table, ours), theirs in zip(mesh.rows(first).items(), mesh.rows(other).values(), strict=True):
+            if repr(ours) != repr(theirs):  # unlike ==, this tells 1 from 1.0
+                only = [f"{row}"[:300] for row in ours + theirs if (row in ours) != (row in theirs)]
+                text = f"{table} differs between {first.name} and {other.name}: {' and '.join(only[:2])}"
+                raise Unsynced(Finding(text, checker="files_equal"))
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """What the users see in the end. The files are equal."""
+
+    mesh: Mesh
+    rows: Rows
+    shown: View
+    conflicts: dict[Device, list[ConflictView]]  # open and closed
+
+    @classmethod
+    async def of(cls, mesh: Mesh) -> State:
+        rows = mesh.rows(mesh.members[0])
+        conflicts = {device: await device.node.conflicts(everything=True) for device in mesh.members}
+        return cls(mesh, rows, mesh.history.view(rows), conflicts)
+
+    def every_conflict(self) -> list[ConflictView]:
+        return [conflict for listed in self.conflicts.values() for conflict in listed]
+
+    def open_conflicts(self, device: Device) -> list[ConflictView]:
+        return [conflict for conflict in self.conflicts[device] if conflict.status == "open"]
+
+    def excuse(self, name: str) -> None:
+        self.mesh.happened[f"excuse: {name}"] += 1
+
+
+Findings = AsyncIterator[Finding]
+
+
+async def nothing_lost(state: State) -> Findings:
+    """A value that no user saw and replaced is shown, or is in an open conflict."""
+    listed = _listed(state.mesh, state.every_conflict())
+    for write in state.mesh.history.writes.values():
+        state.mesh.happened["values"] += 1
+        if write.replaced or write in state.shown or write in listed:
+            continue
+        if write.at_risk:
+            state.excuse("only on a lost disk")
+        else:
+            yield Finding(f"{write}, is neither shown nor in an open conflict", write)
+
+
+def _listed(mesh: Mesh, conflicts: Iterable[ConflictView]) -> set[Write]:
+    return {write for each in conflicts if each.status == "open" for write in mesh.history.in_conflict(each)}
+
+
+async def nothing_returns(state: State) -> Findings:
+    """A value that a user saw and replaced or deleted is not shown again, unless a conflict announces it."""
+    announced = {write for each in state.every_conflict() for write in state.mesh.history.in_conflict(each)}
+    for write, cell in state.shown.items():
+        if not write.replaced or write in announced:
+            continue
+        if write.repeated:
+            state.excuse("written again")
+        elif write.at_risk:
+            state.excuse("replaced on a lost disk")
+        else:
+            yield Finding(
+                f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it", write
+            )
+
+
+async def hidden_rows_cannot_be_shown(state: State) -> Findings:
+    """SQLite refuses every row that a conflict hides."""
+    for device in state.mesh.members:
+        for conflict in state.open_conflicts(device):
+            hidden = conflict.theirs if conflict.shown == "ours" else conflict.ours
+            if conflict.kind not in HIDING or not isinstance(hidden.value, dict):
+                continue
+            state.mesh.happened["hidden rows"] += 1
+            await device.until_unlocked()
+            with device.connect(foreign_keys=True) as db:
+                links = _links_if_inserted(state, db, conflict.table, hidden.value | conflict.key)
+            if links is None:
+                continue
+            if conflict.kind == "orphan" and not links:
+                state.excuse("another row has the id of the parent")
+            else:
+                yield Finding(f"{device.name} could show the row of its {describe(conflict)}")
+
+
+def _links_if_inserted(state: State, db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool | None:
+    history = state.mesh.history
+    names = [name for name in columns_of(db, table) if name in row]
+    db.execute("BEGIN IMMEDIATE")
+    before = set(db.execute("PRAGMA foreign_key_check")), set(history.links(history.rows(db)))
+    try:
+        db.execute(
+            f"INSERT INTO {table} ({', '.join(names)}) VALUES ({', '.join('?' * len(names))})",
+            [row[name] for name in names],
+        )
+    except sqlite3.IntegrityError:
+        return None
+    if set(db.execute("PRAGMA foreign_key_check")) - before[0]:
+        return None
+    new = set(history.links(history.rows(db))) - before[1]
+    return all(link in history.written_links and link.parent is not None for link in new)
+
+
+async def references_hold(state: State) -> Findings:
+    """A reference leads to the row that its writer meant, and not to another with the same id."""
+    history = state.mesh.history
+    for link in () if state.mesh.has("dangling") else history.links(state.rows):
+        state.mesh.happened["references"] += 1
+        if link in history.written_links:
+            continue
+        if history.ambiguous_tags.isdisjoint((link.child, link.parent)):
+            yield Finding(f"no user wrote {link}")
+        else:
+            state.excuse("a row has no tag, or had several")
+
+
+async def converted_once(state: State) -> Findings:
+    """A data migration applies to a value at most once."""
+    for table in state.mesh.schema.tables:
+        for row in state.rows[table]:
+            if (row["price"] or 0) % CONVERSION > 1:
+                yield Finding(
+                    f"the price of {table}{list(key_of(row))} was converted {row['price'] % CONVERSION} times"
+                )
+
+
+async def files_valid(state: State) -> Findings:
+    """The application's constraints hold in every file, and its trigger has counted every row."""
+    checks = {"PRAGMA integrity_check": [("ok",)], "SELECT n - (SELECT count(*) FROM t0) FROM total": [(0,)]}
+    if not state.mesh.has("dangling"):
+        checks["PRAGMA foreign_key_check"] = []
+    for device in state.mesh.members:
+        with device.connect() as db:
+            results = {sql: db.execute(sql).fetchall() for sql in checks}
+        for sql, expected in checks.items():
+            if results[sql] != expected:
+                yield Finding(f"{sql} gives {results[sql]} on {device.name}")
+
+
+async def attachments_readable(state: State) -> Findings:
+    """Every device has the content of the attachments in its file and in its open conflicts."""
+    for device in state.mesh.members:
+        needed = state.shown.keys() | _listed(state.mesh, state.conflicts[device])
+        for value, write in state.mesh.history.writes.items():
+            if write in needed and str(value).startswith("meshnode-attachment:"):
+                attachment = Attachment.parse(value)
+                try:
+                    pieces = [each async for each in device.node.read_attachment(attachment, timeout_s=CONTENT_WAIT_S)]
+                except MeshError as error:
+                    yield Finding(f"{device.name} cannot read {write}: {error}", write)
+                else:
+                    if b"".join(pieces) != attachment.name.encode():
+                        yield Finding(f"{device.name} has other content for {write}")
+
+
+async def check_is_clean(state: State) -> Findings:
+    """`meshnode check` finds no difference."""
+    for device in state.mesh.members:
+        report = await device.node.check()
+        if report.count:
+            yield Finding(f"{device.name} has {report.count} differences, first {report.differences[0]}")
+
+
+async def conflicts_resolve(state: State) -> Findings:
+    """Each side of an open conflict has its content, and can be chosen."""
+    for device in state.mesh.members:
+        conflicts = state.open_conflicts(device)
+        for conflict in conflicts:
+            if not (conflict.ours.kept and conflict.theirs.kept):
+                yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
+        for side in ("ours", "theirs") if conflicts else ():
+            async with device.undone():
+                await device.start()
+                for conflict_id in [each.id for each in conflicts[:RESOLVED_PER_DEVICE]]:
+                    for conflict in await device.node.conflicts():  # an earlier decision may have changed or closed it
+                        if conflict.id == conflict_id and (
+                            text := await _choose(state, device, conflict, getattr(conflict, side))
+                        ):
+                            yield Finding(
+                                f"{device.name} prefers {side} in the {describe(conflict)}: {text}", conflict=conflict
+                            )
+        await device.start()
+
+
+async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> str:
+    """Resolve a conflict, and return what is wrong with the result."""
+    mesh = state.mesh
+    if conflict.ours.site == conflict.theirs.site and side is getattr(conflict, conflict.shown, None):
+        await device.node.acknowledge_conflict(conflict.id)  # `prefer` would choose the other side
+    else:
+        try:
+            await device.node.resolve_conflict(conflict.id, prefer=side.site)
+        except MeshError as error:
+            if not _has_hidden_parent(mesh, conflict, side, await device.node.conflicts()):
+                return str(error)
+            state.excuse("the parent's conflict comes first")
+            return ""
+    mesh.happened["sides chosen"] += 1
+    await device.flush()
+    missing = mesh.history.on_side(conflict, side) - mesh.view(device).keys()
+    if missing - _listed(mesh, await device.node.conflicts()):
+        return f"the file does not show {min(missing, key=lambda write: write.number)}"
+    if missing:
+        state.excuse("another conflict hides the chosen side")
+    return ""
+
+
+def _has_hidden_parent(mesh: Mesh, conflict: ConflictView, side: SideView, others: list[ConflictView]) -> bool:
+    """Return whether the side is an orphan, and another open conflict hides a row in a table that it depends on."""
+    tables = mesh.schema.ancestors(conflict.table)
+    hidden = (each for each in others if each.kind in HIDING and each.id != conflict.id)
+    return conflict.kind == "orphan" and side.value is not None and any(each.table in tables for each in hidden)
+
+
+CHECKERS: Final[tuple[Callable[[State], Findings], ...]] = (
+    nothing_lost,
+    nothing_returns,
+    hidden_rows_cannot_be_shown,
+    references_hold,
+    converted_once,
+    files_valid,
+    attachments_readable,
+    check_is_clean,
+    conflicts_resolve,
+)

@@ -1,0 +1,133 @@
+"""One simulated device: a node's home, an application's file, and the real `Node` while it runs."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sqlite3
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager
+from pathlib import Path
+
+from meshnode import Node
+from meshnode.home.config_file import change_settings
+from meshnode.home.directory import Home
+from sim.apps.sandbox import Sandbox
+from sim.apps.udp import HOST
+
+FIRST_PORT = 5000
+LOCK_POLL_S = 0.002
+UNIX_EPOCH_JULIAN_DAY = 2440587.5
+
+
+class Device:
+    def __init__(self, sandbox: Sandbox, folder: Path, number: int) -> None:
+        self.number, self.name, self.port = number, "abcd"[number], FIRST_PORT + number
+        self.folder = folder / self.name
+        self.home, self.file = self.folder / "home", self.folder / "app.db"
+        self.backup = folder / f"{self.name}.backup"
+        self.file_copy = b""  # the application's own backup
+        self.backup_step = -1
+        self.is_running = self.is_adopted = self.is_isolated = self.is_full = False
+        self.node: Node
+        self._sandbox = sandbox
+        self.folder.mkdir()
+        sandbox.track(self.file)
+
+    # --- The node
+
+    def configure(self, peers: list[Device], **settings: object) -> None:
+        network = {"listen": HOST, "port": self.port, "peers": [f"{HOST}:{each.port}" for each in peers]}
+        self.home.mkdir(mode=0o700)
+        change_settings(Home(self.home).config_path, {"name": self.name, "mdns_enabled": False, **network, **settings})
+
+    async def start(self, invite: str = "") -> None:
+        if not self.is_running:
+            self._sandbox.date_files()
+            self.node = await Node.open(self.home, invite=invite, freeze=False).__aenter__()
+            self.is_running = True
+
+    async def stop(self) -> None:
+        if self.is_running:
+            self.is_running = False
+            await self.node.close()
+
+    async def crash(self) -> None:
+        """Kill the node: what it writes and sends from this moment on has no effect."""
+        async with self.undone():
+            pass
+
+    @asynccontextmanager
+    async def undone(self) -> AsyncIterator[None]:
+        """Drop the device's datagrams during the block. Then stop the node, and put its files back as they were."""
+        files = {path: (path.read_bytes(), path.stat()) for path in self._files() if not path.name.endswith("-shm")}
+        self.is_isolated = True
+        yield
+        await self.stop()
+        self.is_isolated = False
+        for path in self._files():
+            path.unlink()
+        for path, (content, status) in files.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)
+            path.chmod(status.st_mode)
+
+    def _files(self) -> list[Path]:
+        return [path for path in self.folder.rglob("*") if path.is_file()]
+
+    async def lose_home(self) -> None:
+        await self.stop()
+        shutil.rmtree(self.home)
+
+    async def adopt(self) -> None:
+        """Adopt the file, which is new or has been synced before."""
+        await self.node.adopt_file(self.file, existing="copy")
+        self.is_adopted = True
+
+    async def flush(self) -> None:
+        """Wait until the node has read the file's changes and shown those that it has received."""
+        await self.node.wait(timeout_s=0)
+
+    @asynccontextmanager
+    async def isolated(self) -> AsyncIterator[None]:
+        """Drop the device's datagrams, so that only the block changes its file."""
+        self.is_isolated = True
+        try:
+            await asyncio.sleep(0.3)  # for the frames that have arrived
+            await self.flush()
+            yield
+            await self.flush()
+        finally:
+            self.is_isolated = False
+
+    # --- The application
+
+    @contextmanager
+    def connect(self, *, foreign_keys: bool = False) -> Iterator[sqlite3.Connection]:
+        """Open the file as the application. Do not await in the block: the node would wait for a lock in real time."""
+        with closing(sqlite3.connect(self.file, isolation_level=None, timeout=0)) as db:
+            db.create_function("julianday", 0, lambda: self._sandbox.wall_ns() / 86_400e9 + UNIX_EPOCH_JULIAN_DAY)
+            db.execute(f"PRAGMA foreign_keys = {foreign_keys}")
+            yield db
+        self._sandbox.date_files()
+
+    async def until_unlocked(self) -> None:
+        """Wait for the file's write lock to be free, as a busy timeout would."""
+        while True:
+            await asyncio.sleep(LOCK_POLL_S)
+            try:
+                with self.connect() as db:
+                    db.execute("BEGIN IMMEDIATE")
+                return
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
+                    raise
+
+    async def until_closed(self) -> None:
+        """Wait until the node does not have the file open."""
+        while True:
+            with self.connect() as db:  # the last connection to close removes the WAL
+                db.execute("SELECT 1 FROM sqlite_master").fetchall()
+            if not Path(f"{self.file}-wal").exists():
+                return
+            await asyncio.sleep(LOCK_POLL_S)

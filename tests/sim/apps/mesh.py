@@ -1,0 +1,180 @@
+"""The devices of one run, the connections between them, and the record of what their users did."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from itertools import combinations
+from pathlib import Path
+from typing import NamedTuple
+
+from meshnode.api.views.conflicts import ConflictView
+from sim.apps.application import Statement
+from sim.apps.device import Device
+from sim.apps.history import History, Rows, View
+from sim.apps.plan import Plan
+from sim.apps.sandbox import Sandbox
+from sim.apps.schema import Schema
+from sim.chance import Chance
+
+WAIT_S = 300  # longer than the dial backoff, and the minute before a peer restarts its stream
+ROUNDS = 10  # a device may answer what it receives with a repair
+SHOWN_CHARACTERS = 24  # of a value in the trace
+
+
+class Reset(NamedTuple):
+    """A device lost its own record of its conflicts."""
+
+    device: str
+    step: int
+    action: str
+
+
+class Mesh:
+    def __init__(self, plan: Plan, sandbox: Sandbox, folder: Path, tell: Callable[[str], None] | None) -> None:
+        self.plan, self.sandbox, self.folder, self._tell = plan, sandbox, folder, tell
+        self.schema = Schema(Chance(plan.seed, "schema"))
+        self.history = History(self.schema)
+        self.happened = Counter[str]()
+        self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
+        self.members: list[Device] = []
+        self.cuts: set[frozenset[Device]] = set()
+        self.synced_ms = 0  # when `wait` last succeeded on every device
+        self.synced_step = -1
+        self.step_times_ms: list[int] = []
+        self.resets: list[Reset] = []
+        self._by_port = {device.port: device for device in self.devices}
+        sandbox.network.reaches = self._reaches
+
+    def has(self, feature: str) -> bool:
+        return feature in self.plan.features
+
+    @property
+    def now_ms(self) -> int:
+        return self.sandbox.wall_ns() // 10**6
+
+    def note(self, text: str) -> None:
+        """Add a line to the trace."""
+        if self._tell is not None:
+            self._tell(f"{self.sandbox.loop.now_s:10.3f} {text.replace(str(self.folder), '')}")
+
+    def did(self, device: Device, action: str, detail: object = "") -> None:
+        """Count an action that took effect, and trace it."""
+        self.happened[action] += 1
+        self.note(f"step {self.history.step}: {device.name} {action} {detail}".rstrip())
+
+    # --- Devices and connections
+
+    async def join(self, device: Device) -> None:
+        """Pair a device, and adopt the application's new file. The first one creates the mesh."""
+        peers = [each for each in self.devices if each is not device and self._are_neighbors(device, each)]
+        device.configure(peers, history_days=int(self.has("history_days")))
+        invite = ""
+        if self.members:
+            await self.members[0].start()
+            invite = (await self.members[0].node.invite()).invite
+        await device.start(invite)
+        with device.connect() as db:
+            db.executescript(self.schema.sql)
+        await device.adopt()
+        self.members.append(device)
+
+    def cut(self, device: Device) -> None:
+        """Disconnect a device from all others."""
+        self.cuts |= {frozenset((device, other)) for other in self.devices}
+
+    async def connect(self, devices: Iterable[Device]) -> None:
+        """Start these devices, and let them reach each other."""
+        devices = list(devices)
+        self.cuts -= set(map(frozenset, combinations(devices, 2)))
+        for device in devices:
+            await device.start()
+
+    async def wait(self, timeout_s: float = WAIT_S) -> str:
+        """Run `wait` on every device until no file changes any more. Return why it failed, or an empty string."""
+        for _ in range(ROUNDS):
+            before = [self.rows(device) for device in self.members]
+            for device in self.members:
+                result = await device.node.wait(timeout_s=timeout_s)
+                if not result.complete:
+                    return f"wait on {device.name} timed out: {result.reason} {result.behind}"
+            if before == [self.rows(device) for device in self.members]:
+                return ""
+        return "the files keep changing"
+
+    def _are_neighbors(self, one: Device, other: Device) -> bool:
+        return not self.has("relay") or abs(one.number - other.number) == 1
+
+    def _reaches(self, source: int, target: int) -> bool:
+        one, other = self._by_port.get(source), self._by_port.get(target)
+        if one is None or other is None:
+            return True  # pairing, which uses a port of its own
+        is_cut = one.is_isolated or other.is_isolated or frozenset((one, other)) in self.cuts
+        return not is_cut and self._are_neighbors(one, other)
+
+    # --- What users see and do
+
+    def rows(self, device: Device) -> Rows:
+        with device.connect() as db:
+            return self.history.rows(db)
+
+    def view(self, device: Device) -> View:
+        return self.history.view(self.rows(device))
+
+    async def write(self, device: Device, statements: Callable[[sqlite3.Connection], Iterable[Statement]]) -> None:
+        """Run a transaction of the application, without the statements that break a constraint."""
+        await device.until_unlocked()
+        with device.connect(foreign_keys=not self.has("dangling")) as db:
+            db.execute("BEGIN IMMEDIATE")
+            before, done = self.history.rows(db), []
+            for sql, values in statements(db):
+                try:
+                    if db.execute(sql, values).rowcount:
+                        done.append(sql.replace("?", "{!r}").format(*map(_short, values)))
+                except sqlite3.IntegrityError:
+                    continue
+            try:
+                db.execute("COMMIT")
+            except sqlite3.IntegrityError:  # a deferred foreign key
+                db.execute("ROLLBACK")
+            else:
+                self.history.record(device.name, before, self.history.rows(db))
+                self.did(device, "writes", "; ".join(done))
+
+    async def migrate(self, device: Device) -> bool:
+        """Run the application's next migration. Return False if the file has had them all."""
+        await device.until_unlocked()
+        with device.connect() as db:
+            script = self.schema.migration(db)
+            db.executescript(script)
+        if script:
+            self.did(device, "migrates", script[:80])
+            await asyncio.sleep(3)  # docs/migrations.md: typing at once can be mistaken for the migration
+        return bool(script)
+
+    @asynccontextmanager
+    async def deciding(self, device: Device) -> AsyncIterator[None]:
+        """Record what a command in the block does to the device's file as a write by its user."""
+        async with device.isolated():
+            before = self.rows(device)
+            yield
+            await device.flush()
+            self.history.record(device.name, before, self.rows(device))
+
+
+def describe(conflict: ConflictView) -> str:
+    sides = (f"{side.name}: {_short(side.value)}" for side in (conflict.ours, conflict.theirs))
+    state = f"{conflict.status} {conflict.reason}".strip()
+    where = f"{conflict.table}{list(conflict.key.values())}.{conflict.column or '*'}"
+    return f"{conflict.kind} conflict on {where} ({state}; {' against '.join(sides)}; shows {conflict.shown})"
+
+
+def _short(value: object) -> object:
+    if isinstance(value, dict):
+        return {name: _short(each) for name, each in value.items() if each is not None}
+    if isinstance(value, str) and value.startswith("meshnode-attachment:"):
+        return f"attachment {value.rpartition(':')[2]}"
+    return value[:8] if isinstance(value, str | bytes) and len(value) > SHOWN_CHARACTERS else value

@@ -1,0 +1,117 @@
+"""Run one plan."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from sim.apps import actions
+from sim.apps.checkers import CHECKERS, Finding, State, Unsynced, check_synced
+from sim.apps.known import KNOWN
+from sim.apps.mesh import Mesh, describe
+from sim.apps.plan import STEPS, Plan
+from sim.apps.sandbox import Sandbox
+from sim.chance import Chance
+from sim.run import TRACEBACK, remembered_signatures
+from sim.tables import memory_folder
+
+Script = Callable[[Mesh], Awaitable[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    plan: Plan
+    findings: list[Finding]
+    happened: Counter[str]
+
+    @property
+    def failed(self) -> set[str]:
+        """The checkers that have findings."""
+        return {finding.checker for finding in self.findings}
+
+    @property
+    def text(self) -> str:
+        """The first finding of each checker, and the command that replays the run."""
+        plan, first = self.plan, {finding.checker: finding.text for finding in reversed(self.findings)}
+        command = ["python tests/sim/apps --trace --seed", plan.seed, "--features", *plan.features]
+        if len(plan.steps) < STEPS:
+            command += ["--steps", *(number for number, _ in plan.steps)]
+        lines = [f"seed {plan.seed}: {checker}: {text}" for checker, text in first.items()]
+        return "\n".join([*lines, f"    {' '.join(map(str, command))}"])
+
+
+async def random_steps(mesh: Mesh) -> None:
+    for number, action in mesh.plan.steps:
+        chance = Chance(mesh.plan.seed, f"step {number}")
+        mesh.history.step = number
+        mesh.step_times_ms.append(mesh.now_ms)
+        await asyncio.sleep(0.002 + chance.spread(chance.pick((0.005, 0.1))))
+        await getattr(actions, action)(mesh, chance.pick(mesh.members), chance)
+
+
+def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] | None = None) -> Outcome:
+    """Set up a mesh, run the script, heal the mesh and check it."""
+    sandbox, findings = Sandbox(plan), list[Finding]()
+    with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
+        mesh = Mesh(plan, sandbox, Path(folder), tell)
+        with _logged_errors(mesh, findings):
+            loop.run_until_complete(_run(mesh, script, findings))
+    return Outcome(plan, findings, mesh.happened)
+
+
+async def _run(mesh: Mesh, script: Script, findings: list[Finding]) -> None:
+    mesh.note(f"{mesh.plan.features}\n{mesh.schema.sql}")
+    try:
+        for device in mesh.devices[: -1 if mesh.has("late_join") else None]:
+            await mesh.join(device)
+        await check_synced(mesh)
+        await script(mesh)
+        await actions.heal(mesh)
+        await check_synced(mesh)
+        await _check(await State.of(mesh), findings)
+    except Unsynced as error:
+        findings.append(error.finding)
+    except Exception as error:
+        findings.append(Finding("".join(traceback.format_exception(error)[-TRACEBACK:]).strip(), checker="no_errors"))
+    finally:
+        for device in mesh.devices:
+            await device.stop()
+
+
+async def _check(state: State, findings: list[Finding]) -> None:
+    for device, conflicts in state.conflicts.items():
+        for conflict in conflicts:
+            state.mesh.note(f"{device.name} has the {describe(conflict)}")
+    for checker in CHECKERS:
+        async for found in checker(state):
+            finding = found._replace(checker=checker.__name__)
+            known = next((each.__name__ for each in KNOWN if each(state, finding)), None)
+            state.mesh.note(f"{known or finding.checker}: {finding.text}")
+            if known is None:
+                findings.append(finding)
+            else:
+                state.mesh.happened[f"known: {known}"] += 1
+
+
+@contextmanager
+def _logged_errors(mesh: Mesh, findings: list[Finding]) -> Iterator[None]:
+    """Trace the nodes' warnings, and count each logged error as a finding."""
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            mesh.note(f"log: {self.format(record)}")
+            if record.levelno >= logging.ERROR:
+                findings.append(Finding(self.format(record), checker="no_errors"))
+
+    handler = Handler(logging.WARNING)
+    logging.getLogger().addHandler(handler)
+    try:
+        yield
+    finally:
+        logging.getLogger().removeHandler(handler)

@@ -1,0 +1,126 @@
+"""Replace what a node takes from the operating system: time, randomness, threads, sockets and file notifications."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from support.mesh_context import START_MS
+from support.schema_template import migrate_from_template
+
+from meshnode.limits import CAPTURE_RETRY_S, KIB
+from meshnode.net.host.adapters import Selection
+from meshnode.runtime.verifier_pool import VerifierPool
+from meshnode.util.file_watch import DatabaseWatch
+from sim.apps import loop as loops
+from sim.apps import udp
+from sim.apps.plan import Plan
+from sim.chance import Chance
+
+PAYLOAD_BYTES = 6 * KIB
+"""Larger values travel as blobs. The real limit is a mebibyte, and sending those would take most of a run's time."""
+
+
+class Sandbox:
+    """The outside world of one run."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.loop = loops.Loop(Chance(plan.seed, "jobs"), plan.job_s)
+        self.loop.after_thread = self.date_files
+        self.network = udp.Network(self.loop, plan.latency_s)
+        self.watches: list[_Watch] = []
+        self._plan = plan
+        self._modified_ns: dict[str, int] = {}
+
+    def wall_ns(self) -> int:
+        return START_MS * 10**6 + int(self.loop.now_s * 10**9)
+
+    def track(self, database: Path) -> None:
+        """Keep the modification times of a database and its WAL in virtual time."""
+        self._modified_ns |= {f"{database}{suffix}": 0 for suffix in ("", "-wal")}
+
+    def date_files(self) -> None:
+        """Give the files that were just written the virtual time, and notify their watches."""
+        for path, known_ns in self._modified_ns.items():
+            with suppress(FileNotFoundError):
+                if os.stat(path).st_mtime_ns != known_ns:
+                    now_ns = self._modified_ns[path] = max(self.wall_ns(), known_ns + 1)
+                    os.utime(path, ns=(now_ns, now_ns))
+                    for watch in self.watches:
+                        watch.written(path)
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            stack.callback(random.setstate, random.getstate())
+            random.seed(self._plan.seed)
+            for target, replacement in (self._system() | self._limits()).items():
+                stack.enter_context(patch(target, replacement))
+            yield
+
+    def _system(self) -> dict[str, Any]:
+        random_bytes = random.Random(self._plan.seed).randbytes
+        executor = partial(loops.SerialExecutor, self.loop)
+        return {
+            "time.time": lambda: self.wall_ns() / 10**9,
+            "time.time_ns": self.wall_ns,
+            "time.monotonic": self.loop.time,
+            "time.monotonic_ns": lambda: int(self.loop.now_s * 10**9),
+            "os.urandom": random_bytes,
+            "secrets.token_bytes": random_bytes,
+            "cryptography.hazmat.primitives.asymmetric.ed25519.Ed25519PrivateKey.generate": lambda: (
+                Ed25519PrivateKey.from_private_bytes(random_bytes(32))
+            ),
+            "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
+            "meshnode.runtime.storage.ThreadPoolExecutor": executor,
+            "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,
+            "meshnode.store.sqlite.writer.ThreadPoolExecutor": executor,
+            "meshnode.runtime.storage._verifiers": lambda: VerifierPool(lambda: None, self.loop.time, cores=1),
+            "meshnode.net.quic.endpoint.open_socket": self.network.bind,
+            "meshnode.net.quic.endpoint.DatagramSocket": partial(udp.Socket, self.network),
+            "meshnode.runtime.bootstrap.choose_port": lambda home: home.config.port,
+            "meshnode.features.discovery.peer_discovery.select_interfaces": lambda _config: Selection(()),
+            "meshnode.features.discovery.peer_discovery.NetlinkMonitor": lambda _on_change: SimpleNamespace(
+                listening=True, close=lambda: None
+            ),
+            "meshnode.features.adoption.follower.DatabaseWatch": partial(_Watch, self.watches),
+            "meshnode.store.sqlite.migrations.migrate": migrate_from_template,
+        }
+
+    def _limits(self) -> dict[str, Any]:
+        """Return lower values for the limits that a short run would never reach."""
+        return {
+            "meshnode.model.event._PAYLOAD_BYTES": PAYLOAD_BYTES,
+            "meshnode.features.adoption.sync.limits._ROOM": PAYLOAD_BYTES - KIB,
+            "meshnode.sync.send_window.SendWindow.events": self._plan.batch_events,
+            "meshnode.engine.delivery.catch_up.CATCH_UP_BACKLOG": self._plan.catch_up_backlog,
+        }
+
+
+class _Watch(DatabaseWatch):
+    """Is notified by the sandbox instead of inotify."""
+
+    poll_s = CAPTURE_RETRY_S
+
+    def __init__(self, watches: list[_Watch], *args: Any) -> None:
+        super().__init__(*args)
+        self._watches = watches
+
+    def __enter__(self) -> _Watch:
+        self._watches.append(self)
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._watches.remove(self)
+
+    def written(self, path: str) -> None:
+        if path.startswith(str(self._path)):
+            self._on_activity()

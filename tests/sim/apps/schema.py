@@ -1,0 +1,103 @@
+"""A random application schema, and its migrations."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from sim.chance import Chance
+
+KEYS: Final = {
+    "rowid": "id INTEGER PRIMARY KEY",
+    "autoincrement": "id INTEGER PRIMARY KEY AUTOINCREMENT",
+    "text": "id TEXT NOT NULL PRIMARY KEY",
+    "nocase": "id TEXT NOT NULL PRIMARY KEY COLLATE NOCASE",
+}
+UNIQUES: Final = ("(u)", "(u COLLATE NOCASE)", "(u, w)", "(u) WHERE w < 3", "(lower(u))", "(r0, u)", "(w)")
+ON_DELETE: Final = ("ON DELETE CASCADE", "ON DELETE SET NULL", "", "DEFERRABLE INITIALLY DEFERRED")
+MIGRATIONS: Final = ("add", "convert", "rebuild", "derive", "rename")
+
+TEXTS: Final = ("a", "title", "b", "extra")  # `a` is renamed to `title`, and `extra` is added
+TRACKED: Final = ("tag", *TEXTS, "price", "lo", "hi")
+"""The columns in which every written value is unique. The others must repeat, to collide or to refer to rows."""
+
+LEVEL: Final = 10**6  # `lo` and `hi` are compared by their millions
+CONVERSION: Final = 10  # the last digit of `price` counts how often the migration `convert` was applied to it
+
+
+class Schema:
+    """Tables t0, t1 and so on, and a junction table j. A trigger keeps a local count of the rows of t0."""
+
+    def __init__(self, chance: Chance) -> None:
+        self.tables = [f"t{at}" for at in range(chance.between(2, 3))]
+        self.keys = {table: chance.pick(list(KEYS)) for table in self.tables}
+        self.parents = {
+            table: {column: chance.pick(self.tables[: None if chance.hit(0.2) else at + 1]) for column in ("r0", "r1")}
+            for at, table in enumerate(self.tables)
+        }
+        self.synced = [*self.tables, "j"]
+        self.migrations = [(kind, chance.pick(self.tables)) for kind in chance.shuffled(MIGRATIONS)[:3]]
+        self.sql = ";\n".join(
+            [
+                *(statement for table in self.tables for statement in self._create(table, chance)),
+                f"CREATE TABLE j (x NOT NULL REFERENCES t0 {chance.pick(ON_DELETE[::2])},"
+                " y NOT NULL REFERENCES t1 ON DELETE CASCADE, tag, PRIMARY KEY (x, y))",
+                "CREATE TABLE total (n); INSERT INTO total VALUES (0)",
+                "CREATE TRIGGER added AFTER INSERT ON t0 BEGIN UPDATE total SET n = n + 1; END",
+                "CREATE TRIGGER removed AFTER DELETE ON t0 BEGIN UPDATE total SET n = n - 1; END",
+            ]
+        )
+
+    def _create(self, table: str, chance: Chance) -> list[str]:
+        parts = [
+            KEYS[self.keys[table]],
+            f"tag, a, b, price INT, u TEXT, w, lo INT NOT NULL DEFAULT 0, hi INT NOT NULL DEFAULT {10 * LEVEL}",
+            "span AS (hi - lo)",
+            *(f"{name} REFERENCES {parent} {chance.pick(ON_DELETE)}" for name, parent in self.parents[table].items()),
+            *chance.some(["CHECK (lo <= hi)"], 0.6),
+        ]
+        uniques = chance.shuffled(UNIQUES)[: chance.between(0, 2)]
+        indexes = [f"CREATE UNIQUE INDEX {table}_u{no} ON {table} {unique}" for no, unique in enumerate(uniques)]
+        return [f"CREATE TABLE {table} ({', '.join(parts)})", *indexes]
+
+    def ancestors(self, table: str) -> set[str]:
+        """Return the tables that a table refers to, directly or not."""
+        found = {"t0", "t1"} if table == "j" else set(self.parents[table].values())
+        for _ in self.tables:
+            found |= {parent for each in found for parent in self.parents[each].values()}
+        return found
+
+    def has_text_key(self, table: str) -> bool:
+        return self.keys.get(table) in ("text", "nocase")
+
+    def is_converted(self, db: sqlite3.Connection, table: str) -> bool:
+        """Return whether the file has had a migration that converts the table's prices."""
+        return ("convert", table) in self.migrations[: version_of(db)]
+
+    def migration(self, db: sqlite3.Connection) -> str:
+        """Return the script that takes the file to its next version, or an empty string if it has the last."""
+        version = version_of(db)
+        if version == len(self.migrations):
+            return ""
+        kind, table = self.migrations[version]
+        sql = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND sql NOT LIKE '%meshnode_notes%'"
+        create, *others = (each for (each,) in db.execute(sql, (table,)))
+        stored = ", ".join(columns_of(db, table))
+        script = {
+            "add": f"ALTER TABLE {table} ADD extra NOT NULL DEFAULT 3",
+            "convert": f"UPDATE {table} SET price = price + 1",
+            "rebuild": f"{create.replace(table, 'new__t', 1)}; INSERT INTO new__t ({stored}) SELECT {stored} FROM"
+            f" {table}; DROP TABLE {table}; ALTER TABLE new__t RENAME TO {table}; {';'.join(others)}",
+            "derive": f"ALTER TABLE {table} ADD label; UPDATE {table} SET label = 'of ' || tag",
+            "rename": f"ALTER TABLE {table} RENAME a TO title",
+        }[kind]
+        return f"BEGIN IMMEDIATE; {script}; PRAGMA user_version = {version + 1}; COMMIT"
+
+
+def version_of(db: sqlite3.Connection) -> int:
+    return int(db.execute("PRAGMA user_version").fetchone()[0])
+
+
+def columns_of(db: sqlite3.Connection, table: str) -> list[str]:
+    """Return the stored columns of a table."""
+    return [name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,))]
