@@ -14,12 +14,11 @@ from meshnode.node.local import open_local
 from sim.apps.application import Transaction
 from sim.apps.checkers import check_synced
 from sim.apps.device import Device
-from sim.apps.mesh import Mesh, Reset, describe
+from sim.apps.mesh import GLANCE_S, Mesh, describe
 from sim.apps.schema import version_of
 from sim.chance import Chance
 
 DAY_S = 86_400
-GLANCE_S = 3  # the timeout of a `wait` that need not succeed
 
 # --- The application
 
@@ -39,6 +38,12 @@ async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
     )
 
 
+async def race(mesh: Mesh, _device: Device, chance: Chance) -> None:
+    """Write on two devices at once. They make the same choices, so they write the same cells if their files agree."""
+    for device in chance.shuffled(mesh.members)[:2]:
+        await write(mesh, device, chance.branch("race"))
+
+
 async def migrate(mesh: Mesh, device: Device, _chance: Chance) -> None:
     await mesh.migrate(device)
 
@@ -49,8 +54,9 @@ async def copy_file(mesh: Mesh, device: Device, _chance: Chance) -> None:
     mesh.did(device, "copies its file")
 
 
-async def put_file_back(mesh: Mesh, device: Device, _chance: Chance) -> None:
+async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Replace the file with the application's backup, after the node has read it."""
+    device = chance.pick([each for each in mesh.members if each.file_copy] or [device])
     if device.file_copy and device.is_adopted and await _is_current(device):
         await device.until_closed()
         device.file.write_bytes(device.file_copy)
@@ -182,6 +188,7 @@ async def back_up(mesh: Mesh, device: Device, _chance: Chance) -> None:
 
 async def restore(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Lose the home, and sometimes the application's file too, and restore the last backup."""
+    device = chance.pick([each for each in mesh.members if each.backup.exists()] or [device])
     if not (device.backup.exists() and device.is_adopted):
         return
     await device.lose_home()
@@ -216,12 +223,12 @@ def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> Non
     for each in mesh.history.writes.values():
         written = each.device == device.name and each.step > safe_step and each not in shown
         each.at_risk |= written or any(name == device.name and step > safe_step for name, step in each.replaced)
-    mesh.resets.append(Reset(device.name, mesh.history.step, action))
     mesh.did(device, action)
 
 
 async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
-    """Release the file, or adopt it again."""
+    """Release the file, or adopt the released one again."""
+    device = next((each for each in mesh.members if not each.is_adopted), device)
     await device.start()
     if not device.is_adopted:
         await device.adopt()
@@ -229,7 +236,6 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
     elif await _is_current(device):
         await device.node.release_file()
         device.is_adopted = False
-        mesh.resets.append(Reset(device.name, mesh.history.step, "releases"))
         mesh.did(device, "releases")
 
 
@@ -244,6 +250,7 @@ async def _is_current(device: Device) -> bool:
 
 
 async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
+    device = chance.pick([each for each in mesh.members if each.is_running and await each.node.conflicts()] or [device])
     if not (device.is_adopted and await _is_current(device) and await device.node.conflicts()):
         return
     async with mesh.deciding(device):

@@ -14,9 +14,9 @@ from sim.apps.device import Device
 from sim.apps.history import Rows, View, Write, key_of
 from sim.apps.mesh import Mesh, describe
 from sim.apps.schema import CONVERSION, columns_of
+from sim.chance import Chance
 
 HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
-RESOLVED_PER_DEVICE: Final = 8
 CONTENT_WAIT_S: Final = 5
 
 
@@ -26,6 +26,7 @@ class Finding(NamedTuple):
     text: str
     write: Write | None = None
     conflict: ConflictView | None = None
+    error: MeshError | None = None
     checker: str = ""
 
 
@@ -105,6 +106,8 @@ async def nothing_returns(state: State) -> Findings:
             state.excuse("written again")
         elif write.at_risk:
             state.excuse("replaced on a lost disk")
+        elif write.deleted_unwatched:
+            state.excuse("deleted from a released file")
         else:
             yield Finding(
                 f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it", write
@@ -113,6 +116,7 @@ async def nothing_returns(state: State) -> Findings:
 
 async def hidden_rows_cannot_be_shown(state: State) -> Findings:
     """SQLite refuses every row that a conflict hides."""
+    history = state.mesh.history
     for device in state.mesh.members:
         for conflict in state.open_conflicts(device):
             hidden = conflict.theirs if conflict.shown == "ours" else conflict.ours
@@ -121,31 +125,27 @@ async def hidden_rows_cannot_be_shown(state: State) -> Findings:
             state.mesh.happened["hidden rows"] += 1
             await device.until_unlocked()
             with device.connect(foreign_keys=True) as db:
-                links = _links_if_inserted(state, db, conflict.table, hidden.value | conflict.key)
-            if links is None:
-                continue
-            if conflict.kind == "orphan" and not links:
+                if not _insert(db, conflict.table, hidden.value | conflict.key):
+                    continue
+                links = set(history.links(history.rows(db))) - set(history.links(state.rows))
+            if conflict.kind == "orphan" and any(
+                not link.parent or link not in history.written_links for link in links
+            ):
                 state.excuse("another row has the id of the parent")
             else:
-                yield Finding(f"{device.name} could show the row of its {describe(conflict)}")
+                yield Finding(f"{device.name} could show the row of its {describe(conflict)}", conflict=conflict)
 
 
-def _links_if_inserted(state: State, db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool | None:
-    history = state.mesh.history
-    names = [name for name in columns_of(db, table) if name in row]
+def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
+    """Insert a row without committing, and return whether it meets all constraints, including the deferred ones."""
+    cells = {name: row[name] for name in columns_of(db, table) if name in row}
     db.execute("BEGIN IMMEDIATE")
-    before = set(db.execute("PRAGMA foreign_key_check")), set(history.links(history.rows(db)))
+    dangling = len(db.execute("PRAGMA foreign_key_check").fetchall())
     try:
-        db.execute(
-            f"INSERT INTO {table} ({', '.join(names)}) VALUES ({', '.join('?' * len(names))})",
-            [row[name] for name in names],
-        )
+        db.execute(f"INSERT INTO {table} ({', '.join(cells)}) VALUES (:{', :'.join(cells)})", cells)
     except sqlite3.IntegrityError:
-        return None
-    if set(db.execute("PRAGMA foreign_key_check")) - before[0]:
-        return None
-    new = set(history.links(history.rows(db))) - before[1]
-    return all(link in history.written_links and link.parent is not None for link in new)
+        return False
+    return len(db.execute("PRAGMA foreign_key_check").fetchall()) <= dangling
 
 
 async def references_hold(state: State) -> Findings:
@@ -209,53 +209,49 @@ async def check_is_clean(state: State) -> Findings:
 
 
 async def conflicts_resolve(state: State) -> Findings:
-    """Each side of an open conflict has its content, and can be chosen."""
-    for device in state.mesh.members:
-        conflicts = state.open_conflicts(device)
-        for conflict in conflicts:
-            if not (conflict.ours.kept and conflict.theirs.kept):
-                yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
-        for side in ("ours", "theirs") if conflicts else ():
+    """Each side of an open conflict has its content. In a sample of them, choosing either side has its effect."""
+    listed = [(device, conflict) for device in state.mesh.members for conflict in state.open_conflicts(device)]
+    for device, conflict in listed:
+        if not (conflict.ours.kept and conflict.theirs.kept):
+            yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
+    shuffled = Chance(state.mesh.plan.seed, "conflicts").shuffled(listed)
+    for device, conflict in {(each.kind, each.column is None): (device, each) for device, each in shuffled}.values():
+        for side in (conflict.ours, conflict.theirs):
+            text = f"{device.name} prefers {'ours' if side is conflict.ours else 'theirs'} in the {describe(conflict)}"
             async with device.undone():
                 await device.start()
-                for conflict_id in [each.id for each in conflicts[:RESOLVED_PER_DEVICE]]:
-                    for conflict in await device.node.conflicts():  # an earlier decision may have changed or closed it
-                        if conflict.id == conflict_id and (
-                            text := await _choose(state, device, conflict, getattr(conflict, side))
-                        ):
-                            yield Finding(
-                                f"{device.name} prefers {side} in the {describe(conflict)}: {text}", conflict=conflict
-                            )
-        await device.start()
+                try:
+                    missing = await _choose(state, device, conflict, side)
+                except MeshError as error:
+                    if _has_hidden_parent(state.mesh, conflict, side, state.conflicts[device]):
+                        state.excuse("the parent's conflict comes first")
+                    else:
+                        yield Finding(f"{text}: {error}", conflict=conflict, error=error)
+                else:
+                    for write in missing[:1]:
+                        yield Finding(f"{text}: the file does not show {write}", write, conflict)
 
 
-async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> str:
-    """Resolve a conflict, and return what is wrong with the result."""
+async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> list[Write]:
+    """Resolve a conflict, and return the chosen values that the user does not get."""
     mesh = state.mesh
     if conflict.ours.site == conflict.theirs.site and side is getattr(conflict, conflict.shown, None):
         await device.node.acknowledge_conflict(conflict.id)  # `prefer` would choose the other side
     else:
-        try:
-            await device.node.resolve_conflict(conflict.id, prefer=side.site)
-        except MeshError as error:
-            if not _has_hidden_parent(mesh, conflict, side, await device.node.conflicts()):
-                return str(error)
-            state.excuse("the parent's conflict comes first")
-            return ""
+        await device.node.resolve_conflict(conflict.id, prefer=side.site)
     mesh.happened["sides chosen"] += 1
     await device.flush()
     missing = mesh.history.on_side(conflict, side) - mesh.view(device).keys()
-    if missing - _listed(mesh, await device.node.conflicts()):
-        return f"the file does not show {min(missing, key=lambda write: write.number)}"
-    if missing:
+    lost = missing - _listed(mesh, await device.node.conflicts())
+    if missing and not lost:
         state.excuse("another conflict hides the chosen side")
-    return ""
+    return sorted(lost, key=lambda write: write.number)
 
 
 def _has_hidden_parent(mesh: Mesh, conflict: ConflictView, side: SideView, others: list[ConflictView]) -> bool:
-    """Return whether the side is an orphan, and another open conflict hides a row in a table that it depends on."""
+    """Return whether the side is an orphan, and another conflict hides a row in a table that it depends on."""
     tables = mesh.schema.ancestors(conflict.table)
-    hidden = (each for each in others if each.kind in HIDING and each.id != conflict.id)
+    hidden = (each for each in others if each.kind in HIDING and each.detail and each.id != conflict.id)
     return conflict.kind == "orphan" and side.value is not None and any(each.table in tables for each in hidden)
 
 

@@ -80,9 +80,15 @@ class Device:
         shutil.rmtree(self.home)
 
     async def adopt(self) -> None:
-        """Adopt the file, which is new or has been synced before."""
-        await self.node.adopt_file(self.file, existing="copy")
+        await self.node.adopt_file(self.file)
         self.is_adopted = True
+
+    async def answer(self) -> bool:
+        """Say that the file is a copy of the mesh's data, if the node has asked. Return whether it had."""
+        asked = any("--existing" in file.problem for file in await self.node.adopted_files())
+        if asked:
+            await self.node.adopt_file(self.file, existing="copy")
+        return asked
 
     async def flush(self) -> None:
         """Wait until the node has read the file's changes and shown those that it has received."""

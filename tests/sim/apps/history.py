@@ -42,6 +42,7 @@ class Write:
     step: int
     replaced: list[tuple[str, int]] = field(default_factory=list)  # the device and step of each who saw and removed it
     repeated: bool = False  # a user wrote it again: by moving its row, reverting or resolving
+    deleted_unwatched: bool = False  # its row was deleted from a released file
     at_risk: bool = False  # a disk was lost that may have had the only copy, or the only record of its replacement
 
     def __str__(self) -> str:
@@ -94,10 +95,12 @@ class History:
                         name = row["id"] if self._schema.has_text_key(table) else row["tag"]
                         yield Link(table, name, column, tags[row[column]])
 
-    def record(self, device: str, before: Rows, after: Rows) -> None:
+    def record(self, device: str, before: Rows, after: Rows, *, is_adopted: bool = True) -> None:
         """Record what a user did to a file."""
         seen, left = self.view(before), self.view(after)
         self.replace(device, seen.keys() - left.keys())
+        for write, cell in () if is_adopted else seen.items():
+            write.deleted_unwatched |= cell.key not in map(key_of, after[cell.table])
         for write, cell in left.items():
             write.repeated |= write not in seen or seen[write].key != cell.key
         for value, cell in _cells(after):

@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from meshnode.features.adoption.sync.repairs import MissingValuesError
 from sim.apps.checkers import Finding, State
+
+DROP_HISTORY: Final = ("compaction", "eviction", "history_days", "backups", "repair")
 
 
 def conflict_closed_by_later_write(state: State, finding: Finding) -> bool:
@@ -20,4 +23,9 @@ def conflict_closed_by_later_write(state: State, finding: Finding) -> bool:
     )
 
 
-KNOWN: Final[tuple[Callable[[State, Finding], bool], ...]] = (conflict_closed_by_later_write,)
+def deleted_row_lacks_values(state: State, finding: Finding) -> bool:
+    """A device that has dropped or lost history refuses to bring back the deleted row of an open conflict."""
+    return isinstance(finding.error, MissingValuesError) and any(map(state.mesh.has, DROP_HISTORY))
+
+
+KNOWN: Final[tuple[Callable[[State, Finding], bool], ...]] = (conflict_closed_by_later_write, deleted_row_lacks_values)

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from itertools import combinations
 from pathlib import Path
-from typing import NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView
 from sim.apps.application import Statement
@@ -20,17 +19,10 @@ from sim.apps.sandbox import Sandbox
 from sim.apps.schema import Schema
 from sim.chance import Chance
 
-WAIT_S = 300  # longer than the dial backoff, and the minute before a peer restarts its stream
+GLANCE_S = 3  # the timeout of one `wait`
+WAIT_S = 200  # longer than the dial backoff, and the minute before a peer restarts its stream
 ROUNDS = 10  # a device may answer what it receives with a repair
 SHOWN_CHARACTERS = 24  # of a value in the trace
-
-
-class Reset(NamedTuple):
-    """A device lost its own record of its conflicts."""
-
-    device: str
-    step: int
-    action: str
 
 
 class Mesh:
@@ -45,7 +37,6 @@ class Mesh:
         self.synced_ms = 0  # when `wait` last succeeded on every device
         self.synced_step = -1
         self.step_times_ms: list[int] = []
-        self.resets: list[Reset] = []
         self._by_port = {device.port: device for device in self.devices}
         sandbox.network.reaches = self._reaches
 
@@ -98,12 +89,19 @@ class Mesh:
         for _ in range(ROUNDS):
             before = [self.rows(device) for device in self.members]
             for device in self.members:
-                result = await device.node.wait(timeout_s=timeout_s)
-                if not result.complete:
-                    return f"wait on {device.name} timed out: {result.reason} {result.behind}"
+                end_ms = self.now_ms + 1000 * timeout_s
+                while not (result := await device.node.wait(timeout_s=GLANCE_S)).complete:
+                    if self.now_ms >= end_ms:
+                        return f"wait on {device.name} timed out: {result.reason} {result.behind}"
+                    await self._answer_questions()
             if before == [self.rows(device) for device in self.members]:
                 return ""
         return "the files keep changing"
+
+    async def _answer_questions(self) -> None:
+        for device in self.members:
+            if await device.answer():
+                self.did(device, "answers that its file is a copy")
 
     def _are_neighbors(self, one: Device, other: Device) -> bool:
         return not self.has("relay") or abs(one.number - other.number) == 1
@@ -141,7 +139,7 @@ class Mesh:
             except sqlite3.IntegrityError:  # a deferred foreign key
                 db.execute("ROLLBACK")
             else:
-                self.history.record(device.name, before, self.history.rows(db))
+                self.history.record(device.name, before, self.history.rows(db), is_adopted=device.is_adopted)
                 self.did(device, "writes", "; ".join(done))
 
     async def migrate(self, device: Device) -> bool:

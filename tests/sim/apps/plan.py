@@ -10,7 +10,7 @@ from meshnode.limits import CATCH_UP_BACKLOG
 from sim.chance import Chance
 
 STEPS: Final = 50
-ALWAYS: Final = {"write": 32, "pause": 6, "cut": 6, "connect": 5, "sync": 2, "restart": 4}
+ALWAYS: Final = {"write": 30, "race": 6, "pause": 3, "cut": 5, "connect": 5, "sync": 3, "restart": 3}
 """The actions of every run, with their weights. Each is a function in `actions`."""
 
 FEATURES: Final = {

@@ -35,6 +35,7 @@ class Schema:
             table: {column: chance.pick(self.tables[: None if chance.hit(0.2) else at + 1]) for column in ("r0", "r1")}
             for at, table in enumerate(self.tables)
         }
+        self.parents["j"] = {"x": "t0", "y": "t1"}
         self.synced = [*self.tables, "j"]
         self.migrations = [(kind, chance.pick(self.tables)) for kind in chance.shuffled(MIGRATIONS)[:3]]
         self.sql = ";\n".join(
@@ -62,7 +63,7 @@ class Schema:
 
     def ancestors(self, table: str) -> set[str]:
         """Return the tables that a table refers to, directly or not."""
-        found = {"t0", "t1"} if table == "j" else set(self.parents[table].values())
+        found = set(self.parents[table].values())
         for _ in self.tables:
             found |= {parent for each in found for parent in self.parents[each].values()}
         return found
