@@ -1,24 +1,20 @@
-"""Run a session's store jobs synchronously and build their replies: the reference for session drivers."""
+"""Run a session's store jobs synchronously, through the session driver's dispatch."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
-from meshnode.engine.delivery import inbox, outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
-from meshnode.sync.effects import Advance, Answer, Commit, Effect, NewEpoch, Resend
-from meshnode.sync.session import Session
-from meshnode.wire.stream_state import PATH, CommitResult
+from meshnode.features.replication.session_jobs import OutboundJob, Reply, run_commit, run_outbound, stream_failed
+from meshnode.sync.effects import Commit
+from meshnode.wire.stream_state import CommitResult
 
-Job: TypeAlias = Advance | Resend | NewEpoch | Answer | Commit
-
-Reply: TypeAlias = Callable[[Session, int], list[Effect]]
-"""Gives the session the outcome of its job."""
+Job: TypeAlias = OutboundJob | Commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,53 +34,9 @@ def run_job(
     `checked` contains the `verify_untrusted` results computed before a `Commit` was queued.
     """
     if isinstance(job, Commit):
-        committed = inbox.receive(
-            lane.context,
-            lane.peer,
-            PATH,
-            adopt=job.adopt,
-            epoch=job.epoch,
-            frames=job.frames,
-            scope=lane.context.policy.scope,
-            checked=checked,
-            claims=job.claims,
-        )
+        committed = run_commit(lane.context, lane.peer, job, checked)
         return (lambda session, now_ms: session.committed(committed, now_ms)), committed
     try:
-        return _send_job(lane, job), None
+        return run_outbound(lane.context, lane.peer, lane.offered, job), None
     except CorruptStateError as error:
-        reason = str(error)
-        return (lambda session, now_ms: session.stream_failed(reason, now_ms)), None
-
-
-def _send_job(lane: Lane, job: Advance | Resend | NewEpoch | Answer) -> Reply:
-    context, peer, offered = lane.context, lane.peer, lane.offered
-    match job:
-        case Advance():
-            advanced = outbox.advance(
-                context,
-                peer,
-                PATH,
-                epoch=job.epoch,
-                settled=job.settled,
-                known_no=job.known_no,
-                room=job.room,
-                retry=job.retry,
-                watermarks=job.watermarks,
-                offered=offered,
-                batch=job.batch,
-                live_after=job.live_after,
-                live_room=job.live_room,
-                linked=job.linked,
-                offer_to=job.offer_to,
-            )
-            return lambda session, now_ms: session.advanced(advanced, now_ms)
-        case Resend():
-            frames = outbox.resend(context, peer, PATH, epoch=job.epoch, from_no=job.from_no, offered=offered)
-            return lambda session, now_ms: session.resent(frames, now_ms)
-        case NewEpoch():
-            stream = outbox.open_epoch(context, peer, PATH, expected=job.expected, at=job.at)
-            return lambda session, now_ms: session.epoch_opened(stream, now_ms)
-        case Answer():
-            stored = outbox.queue_answer(context, peer, PATH, job.request, offers=offered.offers)
-            return lambda session, now_ms: session.answer_stored(stored, now_ms)
+        return stream_failed(error), None

@@ -14,12 +14,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery import inbox, outbox, session_setup
+from meshnode.engine.delivery import session_setup
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, accept_own_retirement_untrusted
 from meshnode.errors import CloseCode, CorruptStateError, MeshError, ProtocolError
 from meshnode.features.replication.peer_status import PeerState
+from meshnode.features.replication.session_jobs import OutboundJob, Reply, run_commit, run_outbound, stream_failed
 from meshnode.features.replication.verify_ahead import PendingResults, VerifyAhead, verified, verify_frame
 from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
@@ -31,12 +32,10 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.sync.backlog_reports import BacklogReports
 from meshnode.sync.effects import (
     Advance,
-    Answer,
     Close,
     Commit,
     Effect,
     Introduced,
-    NewEpoch,
     Notice,
     PeerBye,
     PeerCompares,
@@ -44,7 +43,6 @@ from meshnode.sync.effects import (
     PeerIrohRecords,
     PeerProgress,
     PeerWatermarks,
-    Resend,
     RolledBack,
     SendControl,
     SendEvents,
@@ -53,7 +51,7 @@ from meshnode.sync.session import Session
 from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
-from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupName, PeerWatermark
+from meshnode.wire.stream_state import PATH, CommitResult, GroupName, PeerWatermark
 
 NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
 WATERMARK_PAUSE_S = 10.0  # minimum interval between writes of a peer's watermarks; memory is updated immediately
@@ -269,13 +267,13 @@ class SessionDriver:
                     self._spawn(self._commit(effect, self._ahead.take(effect.frames)))
                 case Advance() if not self._unstarted_tasks:
                     # Submit now, so that staging can share the transaction of the write that caused it.
-                    self._spawn(self._run_outbound(self._advanced(self._submit_advance(effect))))
+                    self._spawn(self._finish_outbound(self._submit_outbound(effect)))
                 case Introduced(records):
                     self._spawn(self._introduce(records))
                 case RolledBack():
                     self._spawn(self._request_own_history(effect))
                 case _:
-                    self._spawn(self._run_outbound(self._outbound_effects(effect)))
+                    self._spawn(self._run_outbound(effect))
         self._set_timer()
 
     def _dispatch_untrusted(self, frame: CompareFrame | Progress) -> None:
@@ -326,59 +324,29 @@ class SessionDriver:
     async def _commit(self, job: Commit, pending: dict[int, PendingResults]) -> None:
         checked = await verified(pending)
         result = await self._storage.write(
-            lambda engine: inbox.receive(
-                engine.context,
-                self.peer,
-                PATH,
-                adopt=job.adopt,
-                epoch=job.epoch,
-                frames=job.frames,
-                scope=engine.context.policy.scope,
-                checked=checked,
-                claims=job.claims,
-            ),
-            self.peer,
+            lambda engine: run_commit(engine.context, self.peer, job, checked), self.peer
         )
         self._execute(self.session.committed(result, self._now_ms()))
         self._apply_backpressure()
         if result is not None:
             self._hooks.committed(self, result)
 
-    def _submit_advance(self, job: Advance) -> Awaitable[AdvanceResult | None]:
-        """Queue a job that settles acks and stages frames. It has its place in the queue when this returns."""
+    def _submit_outbound(self, job: OutboundJob) -> Awaitable[Reply]:
+        """Queue a job of the outbound stream. It has its place in the queue when this returns."""
         peer, offered = self.peer, self.offered
         return self._storage.submit(
-            lambda engine: outbox.advance(
-                engine.context,
-                peer,
-                PATH,
-                epoch=job.epoch,
-                settled=job.settled,
-                known_no=job.known_no,
-                room=job.room,
-                retry=job.retry,
-                watermarks=job.watermarks,
-                offered=offered,
-                batch=job.batch,
-                live_after=job.live_after,
-                live_room=job.live_room,
-                linked=job.linked,
-                offer_to=job.offer_to,
-            ),
-            peer,
-            joinable=True,
+            lambda engine: run_outbound(engine.context, peer, offered, job), peer, joinable=isinstance(job, Advance)
         )
 
-    async def _advanced(self, result: Awaitable[AdvanceResult | None]) -> list[Effect]:
-        return self.session.advanced(await result, self._now_ms())
+    async def _run_outbound(self, job: OutboundJob) -> None:
+        await self._finish_outbound(self._submit_outbound(job))
 
-    async def _run_outbound(self, job: Awaitable[list[Effect]]) -> None:
-        """Run an outbound job. Corrupt state stops only the outbound stream (NEOTH)."""
+    async def _finish_outbound(self, submitted: Awaitable[Reply]) -> None:
         try:
-            effects = await job
+            reply = await submitted
         except CorruptStateError as error:
-            effects = self.session.stream_failed(str(error), self._now_ms())
-        self._execute(effects)
+            reply = stream_failed(error)
+        self._execute(reply(self.session, self._now_ms()))
         self._hooks.moved(self)
         if self._backlog_reports.should_count(self.session.in_flight, self._now_ms()):
             await self._report_backlog()
@@ -397,31 +365,6 @@ class SessionDriver:
         events = pending.events_behind if self.session.is_sending else 0
         if self._backlog_reports.should_report(events):
             self._execute(self.session.pending(events))
-
-    async def _outbound_effects(self, job: Effect) -> list[Effect]:
-        peer, offered = self.peer, self.offered
-        match job:
-            case Advance():
-                return await self._advanced(self._submit_advance(job))
-            case Resend(epoch=epoch, from_no=from_no):
-                frames = await self._storage.write(
-                    lambda engine: outbox.resend(
-                        engine.context, peer, PATH, epoch=epoch, from_no=from_no, offered=offered
-                    ),
-                    peer,
-                )
-                return self.session.resent(frames, self._now_ms())
-            case NewEpoch(expected=expected, at=at):
-                stream = await self._storage.write(
-                    lambda engine: outbox.open_epoch(engine.context, peer, PATH, expected=expected, at=at), peer
-                )
-                return self.session.epoch_opened(stream, self._now_ms())
-            case Answer(request):
-                stored = await self._storage.write(
-                    lambda engine: outbox.queue_answer(engine.context, peer, PATH, request, offers=offered.offers), peer
-                )
-                return self.session.answer_stored(stored, self._now_ms())
-        raise AssertionError(f"no job: {job!r}")
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
         """Store the records if they admit the peer (profile §7.2) or prove that this device is retired (§9.5)."""
