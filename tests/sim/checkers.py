@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import lru_cache
+from functools import lru_cache, partial
+from operator import contains
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from support.store_jobs import Job
@@ -158,33 +159,43 @@ class CursorsBehindPeers(Checker):
 
     def _account_for(self, sender: Node, receiver: Node, stream: Stream, position: int, event: Event) -> None:
         books = self.world.watch.books
-        if event.site == receiver.site or books.may_lack(receiver, event):
+        if event.site == receiver.site or is_pending(sender, stream, position):
             return
-        if event.data in books.taken_out[receiver.number]:
-            return  # the receiver had it and removed it
-        if not sender.query("SELECT 1 FROM meshnode_log WHERE position = ?", position):
-            return  # the sender has removed it
-        again = sender.query(
-            "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
-            *stream.key,
-            EVENT,
-            position,
-        )
-        if again or any(position in row.items.positions for row in staged_rows(sender, stream)):
+
+        def declined() -> bool:
+            if applies := receiver.number in self.world.plan.declines_history and books.superseded(sender, event):
+                books.left_out[receiver.number].add(event.data)
+            return applies
+
+        excuses = {
+            "out of scope or revoked": lambda: books.may_lack(receiver, event),
+            "removed by the receiver": lambda: event.data in books.taken_out[receiver.number],
+            "removed by the sender": lambda: (
+                not sender.query("SELECT 1 FROM meshnode_log WHERE position = ?", position)
+            ),
+            "dropped and requested again": lambda: asks_for(receiver, event),
+            "history declined": declined,
+            # The receiver will learn that from the sender's hello (profile §14).
+            "lost with the receiver's disk": lambda: (
+                event.data in books.lost[receiver.number] and will_ask_for_everything(receiver, sender)
+            ),
+            "not in a covering set": lambda: (
+                event.table in receiver.dropped & books.thinned and books.superseded(receiver, event)
+            ),
+        }
+        if self.excused(excuses):
             return
-        if asks_for(receiver, event):
-            return  # the receiver dropped it and has requested it again
-        if receiver.number in self.world.plan.declines_history and books.superseded(sender, event):
-            books.left_out[receiver.number].add(event.data)
-            return
-        if event.data in books.lost[receiver.number] and will_ask_for_everything(receiver, sender):
-            return  # the receiver lost it with its disk, and will learn that from the sender's hello (profile §14)
-        if event.table in receiver.dropped & books.thinned and books.superseded(receiver, event):
-            return  # the receiver requested the table and got a covering set
         self.fail(
             f"the cursor of node {sender.number} for node {receiver.number} passed {name_of(event)} at position "
             f"{position}, which is not there"
         )
+
+
+def is_pending(sender: Node, stream: Stream, position: int) -> bool:
+    """Return whether an event is in flight, or queued to be sent again."""
+    sql = "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?"
+    queued = sender.query(sql, *stream.key, EVENT, position)
+    return bool(queued) or any(position in row.items.positions for row in staged_rows(sender, stream))
 
 
 def asks_for(node: Node, event: Event) -> bool:
@@ -302,27 +313,33 @@ class WatermarksTrue(Checker):
             known[group] = hlc
             for event in books.authored.get(group[0], ()):
                 if event.table == group[1] and event.hlc <= hlc and event.data not in books.held[node.number].events:
-                    if opted_in and event.table in node.dropped and asks_for(node, event):
-                        continue  # dropping it as out of scope advanced the watermark, which now awaits the answer
-                    self._account_for(node, event, hlc)
+                    self._account_for(node, event, hlc, opted_in=opted_in)
 
-    def _account_for(self, node: Node, event: Event, hlc: Hlc) -> None:
-        books = self.world.watch.books
-        # A node that compacted or purged the event need not send it: it is redundant or revoked.
-        if books.may_lack(node, event) or any(event.data in each for each in books.taken_out.values()):
-            return
-        if any(books.may_not_have(other, event) for other in self.world.nodes if other.is_up):
-            return  # a relay dropped it, under a record that this node has not received or accepted yet
-        if books.was_barred(event):
-            return  # watermarks do not name the records they assume (profile §6.2); `Convergence` checks arrival
-        if books.wrote_blindly(event, hlc) or event.data in books.overtaken:
-            return  # the stream is complete as far as its author knows
-        if event.table in books.thinned and books.superseded(node, event):
-            return  # a relay has only the covering set
-        hostile = self.world.hostile
-        if hostile is not None and hlc <= hostile.lies.claimed.get((event.site, event.table), ZERO):
-            return  # a member's watermark is trusted, and no delivery depends on it
-        self.fail(f"node {node.number} claims {tuple(hlc)} and lacks {name_of(event)}")
+    def _account_for(self, node: Node, event: Event, hlc: Hlc, *, opted_in: bool) -> None:
+        books, hostile = self.world.watch.books, self.world.hostile
+        excuses = {
+            # Dropping it as out of scope advanced the watermark, which now awaits the answer.
+            "requested after opting in": lambda: opted_in and event.table in node.dropped and asks_for(node, event),
+            "out of scope or revoked": lambda: books.may_lack(node, event),
+            # A node that compacted or purged the event need not send it.
+            "removed somewhere": lambda: any(event.data in each for each in books.taken_out.values()),
+            # That was under a record that this node has not received or accepted yet.
+            "dropped by a relay": lambda: any(
+                books.may_not_have(other, event) for other in self.world.nodes if other.is_up
+            ),
+            # Watermarks do not name the records they assume (profile §6.2). `Convergence` checks arrival.
+            "once revoked": lambda: books.was_barred(event),
+            # In both cases, the stream is complete as far as its author knows.
+            "author wrote after losing it": lambda: books.wrote_blindly(event, hlc),
+            "author recovered a later one first": lambda: event.data in books.overtaken,
+            "not in a covering set": lambda: event.table in books.thinned and books.superseded(node, event),
+            # A member's watermark is trusted, and no delivery depends on it.
+            "claimed by the hostile member": lambda: (
+                hostile is not None and hlc <= hostile.lies.claimed.get((event.site, event.table), ZERO)
+            ),
+        }
+        if not self.excused(excuses):
+            self.fail(f"node {node.number} claims {tuple(hlc)} and lacks {name_of(event)}")
 
 
 def watermarks_of(node: Node) -> dict[tuple[bytes, str], Hlc]:
@@ -382,7 +399,8 @@ class ClocksRise(Checker):
     def _check(self, node: Node) -> None:
         books = self.world.watch.books
         for event, before in books.clocks_fallen.pop(node.number, ()):
-            if before.data not in books.unseen.get(event.data, ()):
+            lost = books.unseen.get(event.data, ())
+            if not self.excused({"lost with the disk": partial(contains, lost, before.data)}):
                 self.fail(f"node {node.number} wrote {name_of(event)} after {name_of(before)}")
 
 

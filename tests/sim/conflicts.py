@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from support.store_jobs import Job
@@ -9,7 +11,7 @@ from support.store_jobs import Job
 from meshnode.engine.conflicts import conflict_store
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
-from sim.books import Held, name_of
+from sim.books import Held, name_of, names_a_row
 from sim.network import Side
 from sim.node import Node
 from sim.watch import Checker
@@ -26,9 +28,10 @@ class _Written(NamedTuple):
 
 
 class ConflictsTrue(Checker):
-    """A conflict marked as certain is real: neither author had the other's event when it wrote.
+    """A conflict marked as certain is real, and a value that lost without being seen is in a conflict at its author.
 
-    Acks and frames can prove this only for databases that were not lost (profile §5.9).
+    In a real conflict, neither author had the other's event when it wrote. Acks and frames can prove this only for
+    databases that were not lost (profile §5.9).
     """
 
     def __init__(self, world: World) -> None:
@@ -46,15 +49,51 @@ class ConflictsTrue(Checker):
         by_id = {event.event_id: event for event in self.world.watch.books.events.values()}
         for node in self.world.live():
             with node.running.context.transaction() as tx:
-                found = [
-                    each for each in conflict_store.read_all(tx) if each.certain and each.status is not Status.WITHDRAWN
-                ]
+                found = [each for each in conflict_store.read_all(tx) if each.status is not Status.WITHDRAWN]
             for each in found:
-                ours, theirs = by_id[each.ours.event_id], by_id[each.theirs.event_id]
-                if self._had(ours, theirs) or (self._had(theirs, ours) and not self._hidden(node, ours, theirs)):
-                    self.fail(
-                        f"node {node.number} calls it certain that {name_of(ours)} and {name_of(theirs)} conflict"
-                    )
+                if each.certain:
+                    self._check_real(node, by_id[each.ours.event_id], by_id[each.theirs.event_id])
+            listed = {(by_id[each.ours.event_id].data, each.column) for each in found if each.status is Status.OPEN}
+            for ours, column, winner in self._unseen_losers(node):
+                self.world.happened["unseen loser"] += 1
+                if (ours.data, column) not in listed:
+                    self._account_for_missing(node, ours, column, winner)
+
+    def _check_real(self, node: Node, ours: Event, theirs: Event) -> None:
+        excuses = {"acknowledged by a lost disk": lambda: self._hidden(node, ours, theirs)}
+        if self._had(ours, theirs) or (self._had(theirs, ours) and not self.excused(excuses)):
+            self.fail(f"node {node.number} calls it certain that {name_of(ours)} and {name_of(theirs)} conflict")
+
+    def _unseen_losers(self, node: Node) -> Iterator[tuple[Event, str, Event]]:
+        """Yield the node's writes, with the column and the winner, that lost although no later writer had them."""
+        books, rows = self.world.watch.books, defaultdict[tuple[str, bytes], list[Event]](list)
+        for event in sorted(books.events.values(), key=lambda event: event.rank):
+            if names_a_row(event):
+                rows[event.table, event.key_bytes].append(event)
+        for ours in books.authored.get(node.site, ()):
+            later = [each for each in rows[ours.table, ours.key_bytes] if each.rank > ours.rank]
+            for column, value in (ours.columns or {}).items():
+                rivals = [each for each in later if each.columns is None or column in each.columns]
+                if not rivals or any(each.site == ours.site or self._had(each, ours) for each in rivals):
+                    continue
+                # A delete makes it a conflict about the row, and an equal value is no conflict.
+                if all(each.columns is not None and each.columns[column] != value for each in rivals):
+                    yield ours, column, rivals[-1]
+
+    def _account_for_missing(self, node: Node, ours: Event, column: str, winner: Event) -> None:
+        books = self.world.watch.books
+        row = [each for each in books.events.values() if (each.table, each.key_bytes) == (ours.table, ours.key_bytes)]
+        later = [each for each in row if each.rank >= ours.rank]
+        disks = {each.site: each.disks for each in self.world.nodes}
+        excuses = {
+            "missing, hostile rival": lambda: any(each.site not in disks for each in later),
+            "missing, revoked write": lambda: any(
+                books.was_barred(each) or books.may_lack(node, each) for each in later
+            ),
+            "missing, lost disk": lambda: any(disks[each.site] > 1 for each in later),
+        }
+        if not self.excused(excuses):
+            self.fail(f"node {node.number} lists no conflict on {column} of {name_of(ours)} and {name_of(winner)}")
 
     def _note(self, node: Node) -> None:
         books = self.world.watch.books

@@ -11,6 +11,7 @@ from unittest.mock import patch
 import msgspec
 
 from meshnode.codec.framing import frame
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.causality import Concurrency
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import inbox
@@ -20,7 +21,7 @@ from meshnode.model.event import Scalar
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
 from meshnode.store.delivery import frontier, inbound
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log
+from meshnode.store.log import event_counts, event_log
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
@@ -291,12 +292,30 @@ def repeats_taken_for_news() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def conflicts_not_recorded() -> Iterator[None]:
+    """A conflict in which this node's value lost is not stored."""
+    add = conflict_store.add
+    with patch.object(conflict_store, "add", lambda tx, new: new.ours.rank > new.theirs.rank and add(tx, new)):
+        yield
+
+
+@contextmanager
+def events_not_counted() -> Iterator[None]:
+    """The stored size of the log counts each event twice."""
+    add = event_counts.add
+    with patch.object(event_counts, "add", lambda tx, events: add(tx, 2 * list(events))):
+        yield
+
+
 FURTHER: Final[dict[str, Fault]] = {
     "clock not kept": clock_not_kept,
     "log cut at a start": log_cut_at_start,
     "acks kept for ever": acks_kept_for_ever,
     "requests never answered": requests_never_answered,
     "groups stand still": groups_stand_still,
+    "events not counted": events_not_counted,
+    "conflicts not recorded": conflicts_not_recorded,
     "repeats taken for news": repeats_taken_for_news,
     "watermark over an unanswered request": watermark_over_an_unanswered_request,
 }

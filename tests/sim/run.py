@@ -6,7 +6,7 @@ import multiprocessing
 import os
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
@@ -18,9 +18,10 @@ from unittest.mock import patch
 from meshnode.codec import cose
 from meshnode.engine.delivery import catch_up, current_state, staging
 from meshnode.sync import offer_delay
+from sim.checkers import CHECKERS
 from sim.plan import Plan, plan_of
 from sim.tables import memory_folder
-from sim.watch import Violation
+from sim.watch import Checker, Violation
 from sim.world import World
 
 TRACEBACK = 4  # traceback entries shown
@@ -70,14 +71,20 @@ def bounds_of(plan: Plan) -> Iterator[None]:
         yield
 
 
-def run_seed(seed: int, tell: Callable[[str], None] | None = None, *, accident: str = "") -> Outcome:
+def run_seed(
+    seed: int,
+    tell: Callable[[str], None] | None = None,
+    *,
+    accident: str = "",
+    checkers: Sequence[type[Checker]] = CHECKERS,
+) -> Outcome:
     """Run the simulation for one seed."""
     plan = plan_of(seed, accident)
     with (
         memory_folder() as folder,
         remembered_signatures(),
         bounds_of(plan),
-        closing(World(seed, Path(folder), tell, plan=plan)) as world,
+        closing(World(seed, Path(folder), tell, checkers, plan)) as world,
     ):
         checker = failure = where = ""
         try:

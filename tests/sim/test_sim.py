@@ -13,12 +13,26 @@ import pytest
 
 from sim.plan import TROUBLE, plan_of
 from sim.run import Outcome, run_seed, run_seeds
+from sim.watch import EXCUSE
 
-SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "50"))
+SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "150"))
 FOUND = (900037, 3537592220)  # regression seeds for restored databases
 FIXED = (*range(1, 1 + SEEDS), *FOUND)
 ROOT = Path(__file__).parents[2]
 SHOWN = 5  # failures shown in full
+
+# The share of seeds in which an excuse may apply. One that spreads may be hiding a fault.
+RARELY = 0.025
+EXCUSED = {
+    "ConflictsTrue: missing, hostile rival": 0.04,
+    "ConflictsTrue: missing, lost disk": 0.08,
+    "ConflictsTrue: missing, revoked write": 0.09,
+    "CursorsBehindPeers: out of scope or revoked": 0.15,
+    "CursorsBehindPeers: removed by the receiver": 0.09,
+    "WatermarksTrue: author wrote after losing it": 0.16,
+    "WatermarksTrue: out of scope or revoked": 0.15,
+    "WatermarksTrue: removed somewhere": 0.09,
+}
 
 
 @pytest.mark.slow
@@ -31,7 +45,10 @@ def test_the_fixed_seeds_pass() -> None:
     # Make sure that the seeds exercised every kind of fault.
     expected = {"crash", "last commit cut", "last commit scribbled", "another disk", "refused write", "lets"}
     expected |= {"retires", "makes", "closed PROTOCOL_ERROR", "closed RETIRED", "live frame", "bundle taken in"}
+    expected |= {"unseen loser"}
     assert expected - happened.keys() == set()
+    excused = Counter(name.removeprefix(EXCUSE) for each in outcomes for name in each.happened if EXCUSE in name)
+    assert {name: seeds for name, seeds in excused.items() if seeds > EXCUSED.get(name, RARELY) * len(FIXED)} == {}
     planned = {name for seed in FIXED for name, _ in plan_of(seed).trouble}
     assert {name for name, _, _ in TROUBLE} - planned == set()
 
@@ -64,6 +81,7 @@ def test_the_command_in_a_failure_report_replays_its_seed() -> None:
     assert ran.stdout.splitlines()[-1] == f"seed 3: {outcome.steps} steps, {outcome.events} events"
 
 
-def test_a_run_reports_where_it_fails() -> None:
-    outcome = run_seed(1)
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_few_seeds_pass(seed: int) -> None:
+    outcome = run_seed(seed)
     assert (outcome.failure, outcome.events > 10, outcome.steps > 100) == ("", True, True)

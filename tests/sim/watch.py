@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from support.store_jobs import Job
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from sim.node import Node
     from sim.world import World
 
+EXCUSE: Final = "excuse: "  # the prefix of their counts in `happened`
 
 _ASIDE: Final = ("open link", "hello", "introduction", "outstanding", "ask own history", "notices")
 """Jobs that do not change the log."""
@@ -53,6 +54,13 @@ class Checker:
 
     def at_rest(self) -> None:
         """Check the final state."""
+
+    def excused(self, excuses: Mapping[str, Callable[[], object]]) -> bool:
+        """Return whether an excuse applies, and count the first that does. `test_sim.py` bounds the counts."""
+        name = next((name for name, applies in excuses.items() if applies()), None)
+        if name is not None:
+            self.world.happened[f"{EXCUSE}{type(self).__name__}: {name}"] += 1
+        return name is not None
 
     def fail(self, text: str) -> None:
         """Raise a Violation in this checker's name."""
