@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
-sys.path[0] = str(Path(__file__).parents[2])
+sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from sim.apps.plan import FEATURES, plan_of
 from sim.apps.run import Outcome, run
@@ -37,16 +37,17 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="print what happens")
     parser.add_argument("--shrink", action="store_true", help="look for fewer steps that fail too")
     options = parser.parse_args()
-    failed, happened = Counter[str](), Counter[str]()
+    failed, known, happened = Counter[str](), Counter[str](), Counter[str]()
     for seed in range(options.seed, options.seed + options.seeds):
         outcome = run(plan_of(seed, options.features, options.steps), tell=print if options.trace else None)
         failed.update(outcome.failed)
+        known.update(outcome.known)
         happened += outcome.happened
         if outcome.findings:
             print((shrink(outcome) if options.shrink else outcome).text, flush=True)
-    print(f"{options.seeds} seeds; failures by checker: {dict(failed)}")
-    for name in sorted(happened):
-        print(f"{happened[name]:7} {name}")
+    summary = {"Occurrences": happened, "Seeds with known failures": known, "Seeds that fail": failed}
+    for title, counts in summary.items():
+        print(f"{title}:", ", ".join(f"{name} {count}" for name, count in sorted(counts.items())) or "none")
     return 1 if failed else 0
 
 

@@ -12,9 +12,10 @@ from meshnode.home.directory import Home
 from meshnode.limits import MIB
 from meshnode.node.local import open_local
 from sim.apps.application import Transaction
-from sim.apps.checkers import check_synced
+from sim.apps.checkers import QUICK
 from sim.apps.device import Device
 from sim.apps.mesh import GLANCE_S, Mesh, describe
+from sim.apps.oracle import check
 from sim.apps.schema import version_of
 from sim.chance import Chance
 
@@ -100,7 +101,7 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
         with each.connect() as db:
             versions.add(version_of(db))
     if len(versions) == 1 and all(each.is_adopted and not each.is_full for each in mesh.members):
-        await check_synced(mesh)
+        await check(mesh, QUICK)
         mesh.synced_ms, mesh.synced_step = mesh.now_ms, mesh.history.step
     else:
         await mesh.wait(GLANCE_S)
@@ -291,5 +292,6 @@ async def heal(mesh: Mesh) -> None:
         await device.node.set_config({"blob_quota_mib": 0})
         if not device.is_adopted:
             await device.adopt()
+            mesh.did(device, "adopts again")
         while mesh.has("migrations") and await mesh.migrate(device):
             pass

@@ -68,7 +68,7 @@ class Transaction:
     def _new_id(self, table: str) -> Any:
         if self._schema.has_text_key(table):
             return self._chance.pick("abcdefgABC")
-        return self._chance.between(1, 4) if self._chance.hit(0.2) else None
+        return self._chance.between(1, 4) if self._chance.hit(0.3) else None
 
     def _value(self, table: str, column: str) -> Any:
         chance, number, issue = self._chance, self._history.next_number(), self._history.issue

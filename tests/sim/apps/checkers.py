@@ -1,59 +1,30 @@
-"""What must hold once the mesh has healed. Each checker is a function that yields its findings."""
+"""What must hold once the mesh has synced. Each checker is a function that yields its findings."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
 from sim.apps.device import Device
 from sim.apps.history import Rows, View, Write, key_of
-from sim.apps.mesh import Mesh, describe
+from sim.apps.mesh import Finding, Mesh, describe
 from sim.apps.schema import CONVERSION, columns_of
 from sim.chance import Chance
+from sim.watch import EXCUSE
 
 HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
+FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
 CONTENT_WAIT_S: Final = 5
-
-
-class Finding(NamedTuple):
-    """A broken promise."""
-
-    text: str
-    write: Write | None = None
-    conflict: ConflictView | None = None
-    error: MeshError | None = None
-    checker: str = ""
-
-
-class Unsynced(Exception):
-    """`wait` failed, or succeeded although the files differ. The other checkers need equal files."""
-
-    def __init__(self, finding: Finding) -> None:
-        super().__init__(finding.text)
-        self.finding = finding
-
-
-async def check_synced(mesh: Mesh) -> None:
-    """`wait` ends, and when it has succeeded on every device the files are equal."""
-    if problem := await mesh.wait():
-        raise Unsynced(Finding(problem, checker="wait_ends"))
-    first, *others = mesh.members
-    for other in others:
-        for (table, ours), theirs in zip(mesh.rows(first).items(), mesh.rows(other).values(), strict=True):
-            if repr(ours) != repr(theirs):  # unlike ==, this tells 1 from 1.0
-                only = [f"{row}"[:300] for row in ours + theirs if (row in ours) != (row in theirs)]
-                text = f"{table} differs between {first.name} and {other.name}: {' and '.join(only[:2])}"
-                raise Unsynced(Finding(text, checker="files_equal"))
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """What the users see in the end. The files are equal."""
+    """What the users see while their files are equal."""
 
     mesh: Mesh
     rows: Rows
@@ -73,23 +44,24 @@ class State:
         return [conflict for conflict in self.conflicts[device] if conflict.status == "open"]
 
     def excuse(self, name: str) -> None:
-        self.mesh.happened[f"excuse: {name}"] += 1
+        self.mesh.happened[EXCUSE + name] += 1
 
 
 Findings = AsyncIterator[Finding]
+Checker = Callable[[State], Findings]
 
 
 async def nothing_lost(state: State) -> Findings:
     """A value that no user saw and replaced is shown, or is in an open conflict."""
     listed = _listed(state.mesh, state.every_conflict())
     for write in state.mesh.history.writes.values():
-        state.mesh.happened["values"] += 1
         if write.replaced or write in state.shown or write in listed:
             continue
         if write.at_risk:
             state.excuse("only on a lost disk")
         else:
-            yield Finding(f"{write}, is neither shown nor in an open conflict", write)
+            closed = (each for each in state.every_conflict() if write in state.mesh.history.in_conflict(each))
+            yield Finding(f"{write}, is neither shown nor in an open conflict", write, next(closed, None))
 
 
 def _listed(mesh: Mesh, conflicts: Iterable[ConflictView]) -> set[Write]:
@@ -208,14 +180,29 @@ async def check_is_clean(state: State) -> Findings:
             yield Finding(f"{device.name} has {report.count} differences, first {report.differences[0]}")
 
 
+async def restart_signs_nothing(state: State) -> Findings:
+    """A node that starts with a current file has nothing to tell its peers."""
+    device = Chance(state.mesh.plan.seed, "restart").pick(state.mesh.members)
+    before = (await device.node.status()).events
+    async with device.undone():
+        await device.stop()
+        await device.start()
+        await device.flush()
+        after = (await device.node.status()).events
+    await device.start()
+    if after > before:
+        yield Finding(f"{device.name} signed an event when it started")
+
+
 async def conflicts_resolve(state: State) -> Findings:
-    """Each side of an open conflict has its content. In a sample of them, choosing either side has its effect."""
+    """Each side of an open conflict has its content, and choosing either side has its effect."""
     listed = [(device, conflict) for device in state.mesh.members for conflict in state.open_conflicts(device)]
     for device, conflict in listed:
         if not (conflict.ours.kept and conflict.theirs.kept):
             yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
     shuffled = Chance(state.mesh.plan.seed, "conflicts").shuffled(listed)
-    for device, conflict in {(each.kind, each.column is None): (device, each) for device, each in shuffled}.values():
+    one_per_kind = {(each.kind, each.column is None): (device, each) for device, each in shuffled}
+    for device, conflict in listed if len(listed) <= FEW_CONFLICTS else one_per_kind.values():
         for side in (conflict.ours, conflict.theirs):
             text = f"{device.name} prefers {'ours' if side is conflict.ours else 'theirs'} in the {describe(conflict)}"
             async with device.undone():
@@ -255,14 +242,14 @@ def _has_hidden_parent(mesh: Mesh, conflict: ConflictView, side: SideView, other
     return conflict.kind == "orphan" and side.value is not None and any(each.table in tables for each in hidden)
 
 
-CHECKERS: Final[tuple[Callable[[State], Findings], ...]] = (
+QUICK: Final[tuple[Checker, ...]] = (
     nothing_lost,
     nothing_returns,
     hidden_rows_cannot_be_shown,
     references_hold,
     converted_once,
     files_valid,
-    attachments_readable,
-    check_is_clean,
-    conflicts_resolve,
 )
+"""These only look, and run at every sync."""
+
+CHECKERS: Final = (*QUICK, attachments_readable, check_is_clean, restart_signs_nothing, conflicts_resolve)

@@ -30,7 +30,7 @@ class Device:
         self.backup_step = -1
         self.is_running = self.is_adopted = self.is_isolated = self.is_full = False
         self.node: Node
-        self._sandbox = sandbox
+        self._sandbox, self._wal = sandbox, Path(f"{self.file}-wal")
         self.folder.mkdir()
         sandbox.track(self.file)
 
@@ -134,6 +134,6 @@ class Device:
         while True:
             with self.connect() as db:  # the last connection to close removes the WAL
                 db.execute("SELECT 1 FROM sqlite_master").fetchall()
-            if not Path(f"{self.file}-wal").exists():
+            if not self._wal.exists():
                 return
             await asyncio.sleep(LOCK_POLL_S)

@@ -68,7 +68,7 @@ class History:
         return len(self._issued) + 1
 
     def issue(self, value: Any) -> Any:
-        """Register a new value. It becomes a write once a transaction has committed it."""
+        """Register a new value, and return it. It becomes a write once a transaction has committed it."""
         assert _identity(value) not in self._issued
         self._issued[_identity(value)] = self.next_number()
         return value

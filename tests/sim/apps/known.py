@@ -9,23 +9,63 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from meshnode.features.adoption.sync.repairs import MissingValuesError
-from sim.apps.checkers import Finding, State
+from sim.apps.mesh import Finding, Mesh
 
-DROP_HISTORY: Final = ("compaction", "eviction", "history_days", "backups", "repair")
+DROP_HISTORY: Final = ("compacts", "evicts", "evicts all", "sleeps for days")
+LOSE_STORE: Final = ("rebuilds", "restores its home", "restores home and file")
 
 
-def conflict_closed_by_later_write(state: State, finding: Finding) -> bool:
+def conflict_closed_by_later_write(_mesh: Mesh, finding: Finding) -> bool:
     """SQL that writes a cell again closes its conflict, although the application never showed the losing value."""
-    closed = (each for each in state.every_conflict() if each.kind == "write" and each.status == "resolved")
-    return finding.checker == "nothing_lost" and any(
-        finding.write in state.mesh.history.in_conflict(each) for each in closed
-    )
+    return finding.checker == "nothing_lost" and _kind(finding) == "write"
 
 
-def deleted_row_lacks_values(state: State, finding: Finding) -> bool:
+def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
     """A device that has dropped or lost history refuses to bring back the deleted row of an open conflict."""
-    return isinstance(finding.error, MissingValuesError) and any(map(state.mesh.has, DROP_HISTORY))
+    return "meshnode rehydrate" in str(finding.error) and _did(mesh, *DROP_HISTORY, *LOSE_STORE)
 
 
-KNOWN: Final[tuple[Callable[[State, Finding], bool], ...]] = (conflict_closed_by_later_write, deleted_row_lacks_values)
+def row_duplicated_after_release(mesh: Mesh, finding: Finding) -> bool:
+    """Adopting a released file again gives a new id to each row that either side has changed meanwhile."""
+    return _may_be_duplicate(mesh, finding) and _did(mesh, "adopts again")
+
+
+def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
+    """A device that first catches up with a peer that lacks its file's rows signs them again, as other rows."""
+    return _may_be_duplicate(mesh, finding) and _did(mesh, *LOSE_STORE)
+
+
+def wait_never_ends_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
+    """A device never catches up if its peers have dropped its own last write to a table."""
+    is_stuck = finding.checker == "wait_ends" and "incoming groups" in finding.text
+    return is_stuck and _did(mesh, *LOSE_STORE) and _did(mesh, *DROP_HISTORY)
+
+
+def chosen_row_stays_hidden(_mesh: Mesh, finding: Finding) -> bool:
+    """Choosing an orphan closes its conflict even if the parent that comes back is hidden, and so the orphan too."""
+    return finding.checker == "conflicts_resolve" and bool(finding.write) and _kind(finding) == "orphan"
+
+
+def _may_be_duplicate(mesh: Mesh, finding: Finding) -> bool:
+    """Return whether an old value or an orphan is explained by a second copy of a row with an integer key."""
+    if finding.checker == "nothing_returns" and finding.write is not None:
+        return not mesh.schema.has_text_key(finding.write.cell.table)
+    return finding.checker == "hidden_rows_cannot_be_shown" and _kind(finding) == "orphan"
+
+
+def _kind(finding: Finding) -> str:
+    return "" if finding.conflict is None else finding.conflict.kind
+
+
+def _did(mesh: Mesh, *actions: str) -> bool:
+    return any(mesh.happened[action] for action in actions)
+
+
+KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
+    conflict_closed_by_later_write,
+    deleted_row_lacks_values,
+    row_duplicated_after_release,
+    rows_duplicated_after_losing_the_store,
+    wait_never_ends_after_losing_the_store,
+    chosen_row_stays_hidden,
+)

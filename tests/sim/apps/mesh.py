@@ -3,34 +3,47 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from itertools import combinations
 from pathlib import Path
+from typing import NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView
+from meshnode.errors import MeshError
 from sim.apps.application import Statement
 from sim.apps.device import Device
-from sim.apps.history import History, Rows, View
+from sim.apps.history import History, Rows, View, Write
 from sim.apps.plan import Plan
 from sim.apps.sandbox import Sandbox
-from sim.apps.schema import Schema
-from sim.chance import Chance
 
 GLANCE_S = 3  # the timeout of one `wait`
-WAIT_S = 200  # longer than the dial backoff, and the minute before a peer restarts its stream
+WAIT_S = 150  # longer than the dial backoff, and the minute before a peer restarts its stream
 ROUNDS = 10  # a device may answer what it receives with a repair
 SHOWN_CHARACTERS = 24  # of a value in the trace
+
+
+class Finding(NamedTuple):
+    """A broken promise, with what it is about."""
+
+    text: str
+    write: Write | None = None
+    conflict: ConflictView | None = None
+    error: MeshError | None = None
+    checker: str = ""
 
 
 class Mesh:
     def __init__(self, plan: Plan, sandbox: Sandbox, folder: Path, tell: Callable[[str], None] | None) -> None:
         self.plan, self.sandbox, self.folder, self._tell = plan, sandbox, folder, tell
-        self.schema = Schema(Chance(plan.seed, "schema"))
+        self.schema = plan.schema
         self.history = History(self.schema)
         self.happened = Counter[str]()
+        self.findings: list[Finding] = []
+        self.known: set[str] = set()  # the expected failures that occurred
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.members: list[Device] = []
         self.cuts: set[frozenset[Device]] = set()
@@ -141,6 +154,12 @@ class Mesh:
             else:
                 self.history.record(device.name, before, self.history.rows(db), is_adopted=device.is_adopted)
                 self.did(device, "writes", "; ".join(done))
+
+    async def execute(self, device: Device, *statements: str) -> None:
+        """Run statements as one transaction. Text like 'v1' in them is a new unique value."""
+        for value in re.findall(r"'(v\d+)'", " ".join(statements)):
+            self.history.issue(value)
+        await self.write(device, lambda _: [(each, ()) for each in statements])
 
     async def migrate(self, device: Device) -> bool:
         """Run the application's next migration. Return False if the file has had them all."""

@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.limits import CATCH_UP_BACKLOG
+from sim.apps.schema import Schema, random_schema
 from sim.chance import Chance
 
 STEPS: Final = 50
-ALWAYS: Final = {"write": 30, "race": 6, "pause": 3, "cut": 5, "connect": 5, "sync": 3, "restart": 3}
+ALWAYS: Final = {"write": 22, "race": 10, "pause": 3, "cut": 5, "connect": 5, "sync": 3, "restart": 3}
 """The actions of every run, with their weights. Each is a function in `actions`."""
 
 FEATURES: Final = {
@@ -39,6 +40,7 @@ class Plan:
     """The parameters of one run."""
 
     seed: int
+    schema: Schema
     features: tuple[str, ...] = ()
     steps: tuple[tuple[int, str], ...] = ()  # each action has a number, which seeds its choices
     devices: int = 3
@@ -59,6 +61,7 @@ def plan_of(seed: int, features: Sequence[str] | None = None, steps: Sequence[in
     every = [(number, order.pick(actions)) for number in range(STEPS)]
     return Plan(
         seed=seed,
+        schema=random_schema(Chance(seed, "schema")),
         features=tuple(features),
         steps=tuple(each for each in every if steps is None or each[0] in steps),
         job_s=chance.pick((0.0002, 0.001, 0.005)),

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from sim.apps import actions
-from sim.apps.checkers import CHECKERS, Finding, State, Unsynced, check_synced
-from sim.apps.known import KNOWN
-from sim.apps.mesh import Mesh, describe
+from sim.apps.checkers import CHECKERS
+from sim.apps.mesh import Finding, Mesh
+from sim.apps.oracle import Unsynced, check
 from sim.apps.plan import STEPS, Plan
 from sim.apps.sandbox import Sandbox
 from sim.chance import Chance
@@ -28,6 +28,7 @@ Script = Callable[[Mesh], Awaitable[None]]
 class Outcome:
     plan: Plan
     findings: list[Finding]
+    known: set[str]  # expected failures
     happened: Counter[str]
 
     @property
@@ -57,57 +58,42 @@ async def random_steps(mesh: Mesh) -> None:
 
 def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] | None = None) -> Outcome:
     """Set up a mesh, run the script, heal the mesh and check it."""
-    sandbox, findings = Sandbox(plan), list[Finding]()
+    sandbox = Sandbox(plan)
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = Mesh(plan, sandbox, Path(folder), tell)
-        with _logged_errors(mesh, findings):
-            loop.run_until_complete(_run(mesh, script, findings))
-    return Outcome(plan, findings, mesh.happened)
+        with _logged_errors(mesh):
+            loop.run_until_complete(_run(mesh, script))
+    return Outcome(plan, mesh.findings, mesh.known, mesh.happened)
 
 
-async def _run(mesh: Mesh, script: Script, findings: list[Finding]) -> None:
+async def _run(mesh: Mesh, script: Script) -> None:
     mesh.note(f"{mesh.plan.features}\n{mesh.schema.sql}")
     try:
         for device in mesh.devices[: -1 if mesh.has("late_join") else None]:
             await mesh.join(device)
-        await check_synced(mesh)
+        await check(mesh, ())
         await script(mesh)
         await actions.heal(mesh)
-        await check_synced(mesh)
-        await _check(await State.of(mesh), findings)
-    except Unsynced as error:
-        findings.append(error.finding)
+        await check(mesh, CHECKERS)
+    except Unsynced:
+        pass
     except Exception as error:
-        findings.append(Finding("".join(traceback.format_exception(error)[-TRACEBACK:]).strip(), checker="no_errors"))
+        text = "".join(traceback.format_exception(error)[-TRACEBACK:]).strip()
+        mesh.findings.append(Finding(text, checker="no_errors"))
     finally:
         for device in mesh.devices:
             await device.stop()
 
 
-async def _check(state: State, findings: list[Finding]) -> None:
-    for device, conflicts in state.conflicts.items():
-        for conflict in conflicts:
-            state.mesh.note(f"{device.name} has the {describe(conflict)}")
-    for checker in CHECKERS:
-        async for found in checker(state):
-            finding = found._replace(checker=checker.__name__)
-            known = next((each.__name__ for each in KNOWN if each(state, finding)), None)
-            state.mesh.note(f"{known or finding.checker}: {finding.text}")
-            if known is None:
-                findings.append(finding)
-            else:
-                state.mesh.happened[f"known: {known}"] += 1
-
-
 @contextmanager
-def _logged_errors(mesh: Mesh, findings: list[Finding]) -> Iterator[None]:
+def _logged_errors(mesh: Mesh) -> Iterator[None]:
     """Trace the nodes' warnings, and count each logged error as a finding."""
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             mesh.note(f"log: {self.format(record)}")
             if record.levelno >= logging.ERROR:
-                findings.append(Finding(self.format(record), checker="no_errors"))
+                mesh.findings.append(Finding(self.format(record), checker="no_errors"))
 
     handler = Handler(logging.WARNING)
     logging.getLogger().addHandler(handler)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from dataclasses import dataclass
 from typing import Final
 
 from sim.chance import Chance
@@ -25,41 +26,47 @@ LEVEL: Final = 10**6  # `lo` and `hi` are compared by their millions
 CONVERSION: Final = 10  # the last digit of `price` counts how often the migration `convert` was applied to it
 
 
+@dataclass(frozen=True, slots=True)
+class Table:
+    key: str  # one of KEYS
+    parents: tuple[str, str]  # the tables that r0 and r1 refer to
+    on_delete: tuple[str, ...] = ("", "")
+    has_check: bool = False
+    uniques: tuple[str, ...] = ()
+
+    def create(self, name: str) -> list[str]:
+        references = enumerate(zip(self.parents, self.on_delete, strict=True))
+        parts = [
+            KEYS[self.key],
+            f"tag, a, b, price INT, u TEXT, w, lo INT NOT NULL DEFAULT 0, hi INT NOT NULL DEFAULT {10 * LEVEL}",
+            "span AS (hi - lo)",
+            *(f"r{no} REFERENCES {parent} {action}" for no, (parent, action) in references),
+            *["CHECK (lo <= hi)"] * self.has_check,
+        ]
+        indexes = [f"CREATE UNIQUE INDEX {name}_u{no} ON {name} {unique}" for no, unique in enumerate(self.uniques)]
+        return [f"CREATE TABLE {name} ({', '.join(parts)})", *indexes]
+
+
 class Schema:
     """Tables t0, t1 and so on, and a junction table j. A trigger keeps a local count of the rows of t0."""
 
-    def __init__(self, chance: Chance) -> None:
-        self.tables = [f"t{at}" for at in range(chance.between(2, 3))]
-        self.keys = {table: chance.pick(list(KEYS)) for table in self.tables}
-        self.parents = {
-            table: {column: chance.pick(self.tables[: None if chance.hit(0.2) else at + 1]) for column in ("r0", "r1")}
-            for at, table in enumerate(self.tables)
-        }
+    def __init__(self, tables: list[Table], migrations: list[tuple[str, str]], junction_on_delete: str = "") -> None:
+        named = {f"t{at}": table for at, table in enumerate(tables)}
+        self.tables, self.synced = list(named), [*named, "j"]
+        self.keys = {name: table.key for name, table in named.items()}
+        self.parents = {name: dict(zip(("r0", "r1"), table.parents, strict=True)) for name, table in named.items()}
         self.parents["j"] = {"x": "t0", "y": "t1"}
-        self.synced = [*self.tables, "j"]
-        self.migrations = [(kind, chance.pick(self.tables)) for kind in chance.shuffled(MIGRATIONS)[:3]]
+        self.migrations = migrations  # each is one of MIGRATIONS, and a table
         self.sql = ";\n".join(
             [
-                *(statement for table in self.tables for statement in self._create(table, chance)),
-                f"CREATE TABLE j (x NOT NULL REFERENCES t0 {chance.pick(ON_DELETE[::2])},"
+                *(statement for name, table in named.items() for statement in table.create(name)),
+                f"CREATE TABLE j (x NOT NULL REFERENCES t0 {junction_on_delete},"
                 " y NOT NULL REFERENCES t1 ON DELETE CASCADE, tag, PRIMARY KEY (x, y))",
                 "CREATE TABLE total (n); INSERT INTO total VALUES (0)",
                 "CREATE TRIGGER added AFTER INSERT ON t0 BEGIN UPDATE total SET n = n + 1; END",
                 "CREATE TRIGGER removed AFTER DELETE ON t0 BEGIN UPDATE total SET n = n - 1; END",
             ]
         )
-
-    def _create(self, table: str, chance: Chance) -> list[str]:
-        parts = [
-            KEYS[self.keys[table]],
-            f"tag, a, b, price INT, u TEXT, w, lo INT NOT NULL DEFAULT 0, hi INT NOT NULL DEFAULT {10 * LEVEL}",
-            "span AS (hi - lo)",
-            *(f"{name} REFERENCES {parent} {chance.pick(ON_DELETE)}" for name, parent in self.parents[table].items()),
-            *chance.some(["CHECK (lo <= hi)"], 0.6),
-        ]
-        uniques = chance.shuffled(UNIQUES)[: chance.between(0, 2)]
-        indexes = [f"CREATE UNIQUE INDEX {table}_u{no} ON {table} {unique}" for no, unique in enumerate(uniques)]
-        return [f"CREATE TABLE {table} ({', '.join(parts)})", *indexes]
 
     def ancestors(self, table: str) -> set[str]:
         """Return the tables that a table refers to, directly or not."""
@@ -93,6 +100,28 @@ class Schema:
             "rename": f"ALTER TABLE {table} RENAME a TO title",
         }[kind]
         return f"BEGIN IMMEDIATE; {script}; PRAGMA user_version = {version + 1}; COMMIT"
+
+
+def random_schema(chance: Chance) -> Schema:
+    names = [f"t{at}" for at in range(chance.between(2, 3))]
+    keys = [chance.pick(list(KEYS)) for _ in names]
+
+    def parent(at: int) -> str:
+        return chance.pick(names if chance.hit(0.2) else names[: at + 1])  # a later table can close a cycle
+
+    parents = [(parent(at), parent(at)) for at in range(len(names))]
+    migrations = [(kind, chance.pick(names)) for kind in chance.shuffled(MIGRATIONS)[:3]]
+    tables = [
+        Table(
+            key,
+            own_parents,
+            on_delete=(chance.pick(ON_DELETE), chance.pick(ON_DELETE)),
+            has_check=chance.hit(0.6),
+            uniques=tuple(chance.shuffled(UNIQUES)[: chance.pick((0, 1, 1, 2, 2))]),
+        )
+        for key, own_parents in zip(keys, parents, strict=True)
+    ]
+    return Schema(tables, migrations, chance.pick(ON_DELETE[::2]))
 
 
 def version_of(db: sqlite3.Connection) -> int:

@@ -1,0 +1,140 @@
+"""Bugs to patch into the product, so that each checker is known to be able to fail."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from meshnode.features.adoption import file_conflicts, resolution
+from meshnode.features.adoption.file import writer
+from meshnode.features.adoption.file.row_checks import RowChecks
+from meshnode.features.adoption.service import AdoptionService
+from meshnode.features.adoption.sync import base_rows, checkout, signing
+from meshnode.features.adoption.sync.base_rows import Action
+from meshnode.features.adoption.sync.visibility import Visibility
+from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.model import event
+from meshnode.model.conflict import Status
+from meshnode.store.delivery import peers
+from meshnode.store.tables import pending_rows
+
+Patch = AbstractContextManager[object]
+
+
+def _around(owner: Any, name: str, wrapper: Callable[..., Any]) -> Patch:
+    """Replace a function by a wrapper that gets the original as its first argument."""
+    original = getattr(owner, name)
+    return patch.object(owner, name, lambda *args, **options: wrapper(original, *args, **options))
+
+
+def _thrown_away(action: Action) -> Patch:
+    def settle(original, workspace, row, *more):
+        base = base_rows.get(workspace.tx, row)
+        if base is not None and base.unsigned is not None and base.unsigned.action is action:
+            in_file = None if action is Action.DELETE else replace(base, values=base.own, kept={}, unsigned=None)
+            base_rows.replace(workspace.tx, row, base, in_file)
+            pending_rows.add(workspace.tx, [row])
+        return original(workspace, row, *more)
+
+    return _around(signing, "_settle", settle)
+
+
+def updates_thrown_away() -> Patch:
+    """An UPDATE is not signed, and the next checkout undoes it. The files still converge."""
+    return _thrown_away(Action.UPDATE)
+
+
+def deletes_thrown_away() -> Patch:
+    """A DELETE is not signed, and the next checkout puts the row back."""
+    return _thrown_away(Action.DELETE)
+
+
+def hidden_rows_recorded_as_resolved() -> Patch:
+    """The conflict of every hidden row is closed from the start."""
+    closed = {"status": Status.RESOLVED}
+    return _around(
+        file_conflicts, "set_problem", lambda original, *args, **options: original(*args, **options | closed)
+    )
+
+
+def updates_not_checked_out() -> Patch:
+    """A checkout only inserts and deletes."""
+    return _around(
+        writer,
+        "write_edits",
+        lambda original, db, edits: original(db, [each for each in edits if not (each.before and each.after)]),
+    )
+
+
+def hidden_row_delays_checkout() -> Patch:
+    """A file with a hidden row waits forever for the rest of a transaction."""
+
+    def plan(original, workspace, *more):
+        found = original(workspace, *more)
+        found.delayed |= file_conflicts.any_active(workspace.tx)
+        return found
+
+    return _around(checkout, "plan", plan)
+
+
+def column_taken_for_unique() -> Patch:
+    """The column `w` counts as UNIQUE, whether or not it is."""
+    return _around(RowChecks, "claims", lambda original, self, row: original(self, row) + [b"w"] * (row.get("w") == 2))
+
+
+def birth_tokens_ignored() -> Patch:
+    """A child belongs to any row with its parent's id."""
+    return patch.object(Visibility, "_is_meant", lambda *_: True)
+
+
+def versions_not_checked() -> Patch:
+    """A file shows converted values before its own migration, which converts them again."""
+    return _around(AdoptionService, "adopt_file", lambda original, *args, **_: original(*args, check_versions=False))
+
+
+def local_triggers_skipped() -> Patch:
+    """A checkout runs none of the application's triggers."""
+
+    def limit(original, db, tables):
+        failed = original(db, tables)
+        db.execute("DROP TRIGGER IF EXISTS temp.added")
+        return failed
+
+    return _around(writer, "limit_triggers", limit)
+
+
+def attachments_not_announced() -> Patch:
+    """Events carry an attachment's description as plain text, so no peer downloads it."""
+    return patch.object(event.Event, "references", lambda _: {})
+
+
+def start_writes_a_row() -> Patch:
+    """The first round after a start signs a row's `w` again."""
+
+    def rewrite(workspace):
+        for table_no, key in workspace.tx.execute("SELECT table_no, key FROM meshnode_base LIMIT 1").fetchall():
+            base, table = base_rows.get(workspace.tx, (table_no, key)), workspace.tables[table_no]
+            if "w" in table.app.columns and not base.hidden:
+                resolution.sign_now(workspace, [table.change(base.values, {"w": base.values.get("w")})])
+
+    def check_out(original, self, *args, **options):
+        if not hasattr(self, "has_started"):
+            self.has_started = True
+            self.session.run(rewrite)
+        return original(self, *args, **options)
+
+    return _around(WorkingCopy, "_check_out", check_out)
+
+
+def resolving_writes_nothing() -> Patch:
+    """Resolving closes a conflict of an adopted file without writing the chosen side."""
+    return patch.object(resolution, "sign_now", lambda *_: None)
+
+
+def background_task_raises() -> Patch:
+    """Saving a peer's address fails, which is only logged."""
+    return patch.object(peers, "save_address", side_effect=ValueError)

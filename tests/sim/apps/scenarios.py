@@ -1,0 +1,27 @@
+"""Run a written history, on a fixed schema, under the same oracle as the random ones."""
+
+from __future__ import annotations
+
+from sim.apps import actions
+from sim.apps.device import Device
+from sim.apps.mesh import Mesh
+from sim.apps.plan import Plan
+from sim.apps.run import Outcome, Script, run
+from sim.apps.schema import Schema, Table
+from sim.chance import Chance
+
+SCHEMA = Schema(
+    [Table("rowid", ("t0", "t0"), uniques=("(u)",)), Table("rowid", ("t0", "t0"), ("ON DELETE CASCADE", ""))],
+    [("convert", "t0")],
+)
+
+
+def play(script: Script, *features: str, devices: int = 2) -> Outcome:
+    return run(Plan(seed=0, schema=SCHEMA, features=features, devices=devices), script, tell=print)
+
+
+async def act(mesh: Mesh, device: Device, *names: str) -> None:
+    """Run some of the functions in `actions`."""
+    for name in names:
+        mesh.history.step += 1
+        await getattr(actions, name)(mesh, device, Chance(0))

@@ -1,0 +1,70 @@
+"""A short history for each expected failure. When one is fixed, delete it from `known.py` and assert that it passes."""
+
+import pytest
+
+from sim.apps.known import KNOWN
+from sim.apps.scenarios import act, play
+
+pytestmark = pytest.mark.slow
+
+
+async def conflict_closed_by_later_write(mesh):
+    a, b, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+    await act(mesh, a, "sync")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+
+
+async def deleted_row_lacks_values(mesh):
+    a, b, c = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, c, "sync", "cut")
+    await mesh.execute(a, "DELETE FROM t0")
+    await act(mesh, b, "pause", "compact")
+    await mesh.execute(c, "UPDATE t0 SET b = 'v2'")
+
+
+async def row_duplicated_after_release(mesh):
+    a, b, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
+    await act(mesh, b, "sync", "release")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
+
+
+async def rows_duplicated_after_losing_the_store(mesh):
+    a, b, c = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
+    await act(mesh, a, "sync", "cut")
+    await act(mesh, b, "cut", "rebuild")
+    await act(mesh, c, "rebuild")
+    await mesh.connect([b, c])
+    for device in (b, c):
+        await device.node.wait(timeout_s=70, live_only=True)
+    await mesh.execute(a, "DELETE FROM t0")
+
+
+async def wait_never_ends_after_losing_the_store(mesh):
+    a, b, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, a, "sync")
+    await mesh.execute(b, "DELETE FROM t0")
+    for device in mesh.members:
+        await act(mesh, device, "sync", "compact")
+    await act(mesh, a, "rebuild")
+
+
+async def chosen_row_stays_hidden(mesh):
+    a, b, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES (1, 'v1', 'x')")
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
+    await mesh.execute(a, "DELETE FROM t0", "INSERT INTO t0 (tag, u) VALUES ('v3', 'x')")
+
+
+@pytest.mark.parametrize("name", [each.__name__ for each in KNOWN])
+def test_the_failure_still_occurs(name):
+    outcome = play(globals()[name], devices=3)
+    assert (outcome.findings, outcome.known) == ([], {name})

@@ -1,0 +1,63 @@
+"""Each checker can fail: a fault that is planted in the product makes it fail, and no other."""
+
+import pytest
+
+from sim.apps import faults
+from sim.apps.checkers import CHECKERS
+from sim.apps.plan import plan_of
+from sim.apps.run import run
+from sim.apps.scenarios import act, play
+from sim.faults import events_not_counted
+
+CAUGHT_BY = {
+    "wait_ends": faults.hidden_row_delays_checkout,
+    "files_equal": faults.updates_not_checked_out,
+    "nothing_lost": faults.hidden_rows_recorded_as_resolved,
+    "nothing_returns": faults.deletes_thrown_away,
+    "hidden_rows_cannot_be_shown": faults.column_taken_for_unique,
+    "references_hold": faults.birth_tokens_ignored,
+    "converted_once": faults.versions_not_checked,
+    "files_valid": faults.local_triggers_skipped,
+    "attachments_readable": faults.attachments_not_announced,
+    "check_is_clean": events_not_counted,
+    "restart_signs_nothing": faults.start_writes_a_row,
+    "conflicts_resolve": faults.resolving_writes_nothing,
+    "no_errors": faults.background_task_raises,
+}
+
+
+async def collisions(mesh):
+    """Touch everything that the faults break, since a random run reaches only some of it."""
+    a, b = mesh.members
+    attachment, price = mesh.history.issue(str(await a.node.add_attachment(b"v0", name="v0"))), mesh.history.issue(50)
+    await mesh.execute(a, f"INSERT INTO t0 (id, tag, b, price, w) VALUES (1, 'v1', '{attachment}', {price}, 2)")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (2, 'v2')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v3' WHERE id = 1", "DELETE FROM t0 WHERE id = 2")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v4')", "INSERT INTO t0 (tag, u) VALUES ('v5', 'x')")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v6')", "INSERT INTO t0 (tag, u) VALUES ('v7', 'x')")
+    await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v8', 3)", "INSERT INTO t0 (tag, w) VALUES ('v9', 2)")
+    await act(mesh, a, "sync", "migrate", "sync")
+
+
+def test_every_checker_has_a_fault():
+    assert CAUGHT_BY.keys() == {"wait_ends", "files_equal", "no_errors", *(each.__name__ for each in CHECKERS)}
+
+
+def test_the_scenario_passes_without_a_fault():
+    outcome = play(collisions, "migrations")
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("checker", CAUGHT_BY)
+def test_one_checker_alone_catches_its_fault(checker):
+    with CAUGHT_BY[checker]():
+        assert play(collisions, "migrations").failed == {checker}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", [faults.updates_thrown_away, faults.hidden_rows_recorded_as_resolved])
+def test_random_runs_notice_silent_loss(fault):
+    with fault():
+        assert any("nothing_lost" in run(plan_of(seed, features=())).failed for seed in range(1, 5))
