@@ -22,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 pytest_plugins = [
     "support.collection",
+    "support.fast_tier",
     "support.platforms",
     "support.schema_template",
     "support.selection",

@@ -11,7 +11,7 @@ QUICK = "not slow"
 WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
 MAX_WORKERS = 8  # every worker imports the whole suite
 # Tests that run for a minute or so start first, so that the other workers do not wait for them at the end.
-LONGEST = ("tests/sim/test_sim.py", "tests/sim/", "tests/node/test_frozen.py")
+LONGEST = ("tests/sim/test_sim.py", "tests/sim/apps/test_random_runs.py", "tests/sim/", "tests/node/test_frozen.py")
 
 
 def has_paths(config: pytest.Config) -> bool:

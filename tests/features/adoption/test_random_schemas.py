@@ -1,20 +1,17 @@
-"""Three files converge on random schemas, through partitions, partial deliveries, late content, kills and migrations.
+"""Histories on random schemas that once left three files unequal or invalid.
 
-Afterwards the files are equal and valid, every inserted row is accounted for, and no further events are produced.
+Each depends on the exact draws of this generator, so do not extend it. New random histories come from `tests/sim/apps`.
 """
 
-import os
 import sqlite3
 from contextlib import suppress
 from random import Random
 
 import pytest
-from support.blobs import data, stall, supply
 from support.working_copies import Killed, adopted, sync
 
 from meshnode.errors import UsageError
 
-SEED, CASES = os.environ.get("MESHNODE_SEED", "0"), int(os.environ.get("MESHNODE_CASES", "1"))
 KEYS = {
     "rowid": "id INTEGER PRIMARY KEY",
     "autoincrement": "id INTEGER PRIMARY KEY AUTOINCREMENT",
@@ -57,37 +54,14 @@ class Schema:
         self.tables = [f"t{at}" for at in range(len(self.keys))]
 
 
-def migrate(device, tables):
-    """Run the next migration, on the table that was chosen for it. Return False if the file has had them all."""
-    with device.app(foreign_keys=False) as db:
-        ((version,),) = db.execute("PRAGMA user_version")
-        if version == len(tables):
-            return False
-        table = tables[version]
-        found = db.execute(
-            "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND sql NOT LIKE '%meshnode_notes%'", (table,)
-        )
-        create, *others = (sql for (sql,) in found if sql)
-        stored = ", ".join(name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,)))
-        steps = [
-            f"ALTER TABLE {table} ADD extra NOT NULL DEFAULT 3; UPDATE {table} SET hi = hi + 1",
-            f"{create.replace(table, 'new__t', 1)}; INSERT INTO new__t ({stored}) SELECT {stored} FROM {table};"
-            f"DROP TABLE {table}; ALTER TABLE new__t RENAME TO {table}; {';'.join(others)}",
-            f"ALTER TABLE {table} ADD label; UPDATE {table} SET label = tag; CREATE INDEX by_tag ON {table} (tag)",
-        ]
-        db.executescript(f"BEGIN; {steps[version]}; PRAGMA user_version = {version + 1}; COMMIT")
-    return True
-
-
 class Workload:
-    def __init__(self, random, schema, *, foreign_keys, large):
-        self.random, self.schema, self.foreign_keys = random, schema, foreign_keys
-        self.large = [data(seed) for seed in range(8)] if large else []
+    def __init__(self, random, schema):
+        self.random, self.schema = random, schema
         self.inserted, self.count = {}, 0
         self.deleted = set()  # tags, and text keys, which name the same row on every device
 
     def transaction(self, device):
-        with device.app(foreign_keys=self.foreign_keys) as db:
+        with device.app() as db:
             before = self.tags(db)
             db.execute("BEGIN")
             for _ in range(self.random.randint(1, 5)):
@@ -130,8 +104,6 @@ class Workload:
             },
         }
         kind, column = random.random(), random.choice(list(values))
-        if self.large and random.random() < 0.15:
-            column, values["w"] = "w", random.choice(self.large)
         if kind < 0.1:  # likely to equal a row on another device
             return f"INSERT INTO t{at} (id, u) VALUES (?, ?)", (new_id(), values["u"])
         if kind < 0.4:
@@ -150,19 +122,14 @@ class Workload:
         return f"DELETE FROM t{at} WHERE id = ?", (some_id(at),)
 
 
-def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False, large=False):
+def run(folder, seed, *, restores=False):
     random = Random(seed)
     schema = Schema(random)
     members = adopted(folder, schema.sql, count=3)
-    workload, backups = Workload(random, schema, foreign_keys=foreign_keys, large=large), {}
-    migrated = random.choices(schema.tables, k=3) if migrations else []
+    workload, backups = Workload(random, schema), {}
     for _ in range(150):
         device, action = random.choice(members), random.random()
-        if large and random.random() < 0.2:
-            random.choice([supply, stall, stall])(device.bench.engine, random.choice(workload.large))
-        if migrations and action < 0.06:
-            migrate(device, migrated)
-        elif action < 0.45:
+        if action < 0.45:
             workload.transaction(device)
         elif action < 0.65:
             device.receive(
@@ -175,7 +142,7 @@ def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False, la
             except Killed:
                 device.restart()
             device.fuse = None
-            assert not foreign_keys or device.query("PRAGMA foreign_key_check") == []
+            assert device.query("PRAGMA foreign_key_check") == []
         elif action < 0.93:
             sync(*members)
         elif action < 0.96:
@@ -188,22 +155,12 @@ def run(folder, seed, *, foreign_keys=True, restores=False, migrations=False, la
             device.put_back(backups.pop(device.number))
         else:
             backups[device.number] = device.back_up()
-    for device in members:
-        supply(device.bench.engine, *workload.large)
-        while migrate(device, migrated):
-            sync(*members)
     sync(*members)
     check(members, schema, workload)
 
 
 def conflict_values(device):
-    """Return the values in a device's conflicts. The ledger leaves a write with a large value in the log."""
-    logged = {at for (at,) in device.bench.sql("SELECT position FROM meshnode_conflicts WHERE our_value IS NULL")}
-    return (
-        device.conflicts(everything=True),
-        device.bench.sql("SELECT our_value, their_value FROM meshnode_conflicts"),
-        [event.columns for at, event in device.own_log() if at in logged],
-    )
+    return device.conflicts(everything=True), device.bench.sql("SELECT our_value, their_value FROM meshnode_conflicts")
 
 
 def check(members, schema, workload):
@@ -212,7 +169,7 @@ def check(members, schema, workload):
         assert others == [first, first], table
     for device in members:
         assert device.query("PRAGMA integrity_check") == [("ok",)]
-        assert not workload.foreign_keys or device.query("PRAGMA foreign_key_check") == []
+        assert device.query("PRAGMA foreign_key_check") == []
         assert device.query("SELECT n FROM total") == device.query("SELECT count(*) FROM t0")
         events = len(device.own_log())
         device.restart()
@@ -222,16 +179,6 @@ def check(members, schema, workload):
         shown = workload.tags(db)
     missing = {tag for tag, row in workload.inserted.items() if workload.deleted.isdisjoint((tag, row))} - shown.keys()
     assert {tag for tag in missing if tag not in listed} == set()
-
-
-@pytest.mark.parametrize(
-    "options",
-    [{}, {"foreign_keys": False}, {"restores": True}, {"migrations": True}, {"large": True}],
-    ids=["valid", "orphans", "restores", "migrations", "large"],
-)
-@pytest.mark.parametrize("case", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 8 * CASES))])
-def test_files_converge_and_no_row_is_lost(case, options, tmp_path):
-    run(tmp_path, f"{SEED} {case}", **options)
 
 
 @pytest.mark.slow

@@ -20,6 +20,20 @@ def conflict_closed_by_later_write(_mesh: Mesh, finding: Finding) -> bool:
     return finding.checker == "nothing_lost" and _kind(finding) == "write"
 
 
+def loser_overwritten_unseen(mesh: Mesh, finding: Finding) -> bool:
+    """A user replaces the winner of a conflict that is not recorded yet, which counts as having seen the loser too."""
+    if finding.checker != "nothing_lost" or finding.write is None or finding.conflict is not None:
+        return False
+    loser = finding.write
+    rivals = (each for each in mesh.history.writes.values() if each.cell == loser.cell and each.device != loser.device)
+    return any(name != loser.device and step >= loser.step for each in rivals for name, step in each.replaced)
+
+
+def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
+    """Only its authors record a conflict, and they lose that record with their database or by releasing the file."""
+    return finding.checker == "nothing_lost" and finding.conflict is None and _did(mesh, *LOSE_STORE, "releases")
+
+
 def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
     """A device that has dropped or lost history refuses to bring back the deleted row of an open conflict."""
     return "meshnode rehydrate" in str(finding.error) and _did(mesh, *DROP_HISTORY, *LOSE_STORE)
@@ -39,6 +53,11 @@ def wait_never_ends_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool
     """A device never catches up if its peers have dropped its own last write to a table."""
     is_stuck = finding.checker == "wait_ends" and "incoming groups" in finding.text
     return is_stuck and _did(mesh, *LOSE_STORE) and _did(mesh, *DROP_HISTORY)
+
+
+def wait_never_ends_for_dropped_content(mesh: Mesh, finding: Finding) -> bool:
+    """A device waits for a large value or an attachment that its peers have dropped."""
+    return finding.checker == "wait_ends" and "large value" in finding.text and _did(mesh, *DROP_HISTORY)
 
 
 def chosen_row_stays_hidden(_mesh: Mesh, finding: Finding) -> bool:
@@ -63,9 +82,12 @@ def _did(mesh: Mesh, *actions: str) -> bool:
 
 KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     conflict_closed_by_later_write,
+    loser_overwritten_unseen,
+    conflict_lost_with_the_store,
     deleted_row_lacks_values,
     row_duplicated_after_release,
     rows_duplicated_after_losing_the_store,
     wait_never_ends_after_losing_the_store,
+    wait_never_ends_for_dropped_content,
     chosen_row_stays_hidden,
 )

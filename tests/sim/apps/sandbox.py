@@ -79,6 +79,7 @@ class Sandbox:
             "cryptography.hazmat.primitives.asymmetric.ed25519.Ed25519PrivateKey.generate": lambda: (
                 Ed25519PrivateKey.from_private_bytes(random_bytes(32))
             ),
+            "aioquic.quic.stream.QuicStream.__hash__": lambda stream: stream.stream_id or 0,  # a set orders their sends
             "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
             "meshnode.runtime.storage.ThreadPoolExecutor": executor,
             "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,

@@ -2,7 +2,9 @@
 
 import pytest
 
+from sim.apps.actions import send_bundle
 from sim.apps.known import KNOWN
+from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import act, play
 
 pytestmark = pytest.mark.slow
@@ -16,6 +18,33 @@ async def conflict_closed_by_later_write(mesh):
     await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
     await act(mesh, a, "sync")
     await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+
+
+async def loser_overwritten_unseen(mesh):
+    a, b, c = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await act(mesh, a, "pause")
+    await mesh.execute(c, "UPDATE t0 SET a = 'v3'")
+    await act(mesh, c, "pause", "cut")
+    await send_bundle(a, b)
+    await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+    await act(mesh, b, "pause")
+    await mesh.connect([a, b])
+    await a.node.wait_synced(b.name)
+    await mesh.connect([b, c])
+    await c.node.wait_synced(b.name)
+
+
+async def conflict_lost_with_the_store(mesh):
+    a, b, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+    await act(mesh, a, "sync", "rebuild")
+    await act(mesh, b, "sync", "rebuild")
 
 
 async def deleted_row_lacks_values(mesh):
@@ -54,6 +83,18 @@ async def wait_never_ends_after_losing_the_store(mesh):
     for device in mesh.members:
         await act(mesh, device, "sync", "compact")
     await act(mesh, a, "rebuild")
+
+
+async def wait_never_ends_for_dropped_content(mesh):
+    a, b, c = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, b, "sync", "fill_quota")
+    await mesh.execute(a, f"UPDATE t0 SET a = '{mesh.history.issue('x' * 2 * PAYLOAD_BYTES)}'")
+    await act(mesh, b, "pause", "cut")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v2'")
+    await mesh.execute(c, "UPDATE t0 SET a = 'v3'")
+    await act(mesh, a, "pause", "compact")
+    await act(mesh, c, "compact")
 
 
 async def chosen_row_stays_hidden(mesh):
