@@ -22,10 +22,10 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 pytest_plugins = [
     "support.collection",
-    "support.fast_tier",
     "support.platforms",
     "support.schema_template",
     "support.selection",
+    "support.fast_tier",  # imports support.selection
     "support.temp_root",
 ]
 

@@ -11,15 +11,13 @@ from support.selection import QUICK
 PATHS = (
     "tests/sim",
     "tests/merge",
-    "tests/model",
     "tests/sync",
     "tests/engine/apply",
-    "tests/engine/conflicts",
+    "tests/features/conflicts/test_detection.py",
     "tests/features/adoption/test_capture.py",
     "tests/features/adoption/test_checkout.py",
     "tests/features/adoption/test_hidden_rows.py",
     "tests/features/adoption/test_integer_keys.py",
-    "tests/features/adoption/test_reconciliation.py",
 )
 FORBIDDEN = ("socket.bind", "socket.connect", "subprocess.Popen", "os.fork", "os.posix_spawn")  # audit events
 

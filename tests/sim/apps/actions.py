@@ -136,19 +136,14 @@ async def join(mesh: Mesh, _device: Device, _chance: Chance) -> None:
 
 
 async def carry_bundle(mesh: Mesh, device: Device, chance: Chance) -> None:
-    other = chance.pick([each for each in mesh.members if each is not device])
-    await send_bundle(device, other)
+    other, bundle = chance.pick([each for each in mesh.members if each is not device]), mesh.folder / "bundle"
+    await device.start()
+    await other.start()
+    async for _ in device.node.export_events(bundle, force=True):
+        pass
+    async for _ in other.node.import_events(bundle):
+        pass
     mesh.did(device, "sends a bundle", f"to {other.name}")
-
-
-async def send_bundle(sender: Device, receiver: Device) -> None:
-    bundle = sender.folder.parent / "bundle"
-    await sender.start()
-    await receiver.start()
-    async for _ in sender.node.export_events(bundle, force=True):
-        pass
-    async for _ in receiver.node.import_events(bundle):
-        pass
 
 
 # --- Retention

@@ -15,23 +15,22 @@ DROP_HISTORY: Final = ("compacts", "evicts", "evicts all", "sleeps for days")
 LOSE_STORE: Final = ("rebuilds", "restores its home", "restores home and file")
 
 
-def conflict_closed_by_later_write(_mesh: Mesh, finding: Finding) -> bool:
-    """SQL that writes a cell again closes its conflict, although the application never showed the losing value."""
-    return finding.checker == "nothing_lost" and _kind(finding) == "write"
+def conflict_closed_by_later_write(mesh: Mesh, finding: Finding) -> bool:
+    """SQL that replaces a conflict's winner counts as having seen the loser, which the application never showed.
 
-
-def loser_overwritten_unseen(mesh: Mesh, finding: Finding) -> bool:
-    """A user replaces the winner of a conflict that is not recorded yet, which counts as having seen the loser too."""
-    if finding.checker != "nothing_lost" or finding.write is None or finding.conflict is not None:
-        return False
+    If that write reaches the two authors first, they do not record the conflict at all.
+    """
+    if finding.checker != "nothing_lost" or finding.conflict is not None:
+        return finding.checker == "nothing_lost" and _kind(finding) == "write"
     loser = finding.write
     rivals = (each for each in mesh.history.writes.values() if each.cell == loser.cell and each.device != loser.device)
-    return any(name != loser.device and step >= loser.step for each in rivals for name, step in each.replaced)
+    return any(each.step >= loser.step and (each.replaced or each.repeated) for each in rivals)
 
 
 def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
     """Only its authors record a conflict, and they lose that record with their database or by releasing the file."""
-    return finding.checker == "nothing_lost" and finding.conflict is None and _did(mesh, *LOSE_STORE, "releases")
+    is_lost = finding.checker == "nothing_lost" and finding.conflict is None
+    return is_lost and _did(mesh, *LOSE_STORE, "releases", since=finding.write.step)
 
 
 def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
@@ -76,13 +75,12 @@ def _kind(finding: Finding) -> str:
     return "" if finding.conflict is None else finding.conflict.kind
 
 
-def _did(mesh: Mesh, *actions: str) -> bool:
-    return any(mesh.happened[action] for action in actions)
+def _did(mesh: Mesh, *actions: str, since: int = -1) -> bool:
+    return any(step >= since for action, step in mesh.last_step.items() if action in actions)
 
 
 KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     conflict_closed_by_later_write,
-    loser_overwritten_unseen,
     conflict_lost_with_the_store,
     deleted_row_lacks_values,
     row_duplicated_after_release,

@@ -2,7 +2,6 @@
 
 import pytest
 
-from sim.apps.actions import send_bundle
 from sim.apps.known import KNOWN
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import act, play
@@ -18,23 +17,6 @@ async def conflict_closed_by_later_write(mesh):
     await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
     await act(mesh, a, "sync")
     await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
-
-
-async def loser_overwritten_unseen(mesh):
-    a, b, c = mesh.members
-    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
-    await act(mesh, a, "sync", "cut")
-    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
-    await act(mesh, a, "pause")
-    await mesh.execute(c, "UPDATE t0 SET a = 'v3'")
-    await act(mesh, c, "pause", "cut")
-    await send_bundle(a, b)
-    await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
-    await act(mesh, b, "pause")
-    await mesh.connect([a, b])
-    await a.node.wait_synced(b.name)
-    await mesh.connect([b, c])
-    await c.node.wait_synced(b.name)
 
 
 async def conflict_lost_with_the_store(mesh):

@@ -32,7 +32,7 @@ def test_the_fixed_seeds_have_every_feature():
     assert {name for seeds in GROUPS for seed in seeds for name in plan_of(seed).features} == FEATURES.keys()
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, 3])
 def test_a_short_run_passes(seed):
     outcome = run(plan_of(seed, steps=range(20)))
     assert not outcome.findings, outcome.text
