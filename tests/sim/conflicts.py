@@ -76,6 +76,8 @@ class ConflictsTrue(Checker):
                 rivals = [each for each in later if each.columns is None or column in each.columns]
                 if not rivals or any(each.site == ours.site or self._had(each, ours) for each in rivals):
                     continue
+                if rivals[-1].data not in books.held[node.number].events:
+                    continue  # it never left a retired or lost device, or `Convergence` reports it
                 # A delete makes it a conflict about the row, and an equal value is no conflict.
                 if all(each.columns is not None and each.columns[column] != value for each in rivals):
                     yield ours, column, rivals[-1]
