@@ -50,7 +50,7 @@ def test_every_fault_is_planted_and_every_checker_catches_one() -> None:
 @pytest.mark.parametrize("name", CAUGHT_BY)
 def test_a_planted_fault_is_caught(name: str) -> None:
     checker, likely = CAUGHT_BY[name]
-    alone = [kind for kind in CHECKERS if kind.__name__ == checker]
+    alone = [kind for kind in CHECKERS if kind.__name__ in (checker, "Settled")]  # it decides when a run ends
     with {**FAULTS, **FURTHER}[name]():
         outcomes = (run_seed(seed, checkers=alone) for seed in chain(likely, SEEDS))
         outcome = next((each for each in outcomes if each.checker == checker), None)
