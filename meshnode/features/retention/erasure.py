@@ -23,6 +23,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.delivery.outbox import reopen
 from meshnode.errors import NotFoundError, StoreError, UsageError
+from meshnode.features.blobs import garbage
 from meshnode.features.retention import erasure_store
 from meshnode.features.retention.vacuum import vacuum
 from meshnode.merge.rows import RowFold, RowState
@@ -31,12 +32,12 @@ from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
 from meshnode.model.origin_keys import ORIGIN, without_origin
 from meshnode.model.tokens import is_internal, without_internal
-from meshnode.store.blobs import garbage, waiting_rows
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
-from meshnode.store.tables import adopted_files, row_states
+from meshnode.store.tables import adopted_files, row_states, skipped_versions
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 from meshnode.store.tables.token_keys import complete_key
@@ -151,6 +152,7 @@ def _forget_row(
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     waiting_rows.remove(tx, destination.no, key_bytes)
+    skipped_versions.remove(tx, (destination.no, key_bytes))
     while garbage.collect(tx, context.env.wall_ms()):
         pass
     if shown:
