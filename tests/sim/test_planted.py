@@ -36,7 +36,7 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "requests never answered": ("Settled", (1,)),
     "groups stand still": ("HonestGroupsMove", (10, 7)),
     "events not counted": ("CheckIsClean", (1,)),
-    "conflicts not recorded": ("ConflictsTrue", (1,)),
+    "conflicts not recorded": ("ConflictsTrue", (7,)),
     "repeats taken for news": ("ConflictsTrue", (75,)),
     "watermark over an unanswered request": ("WatermarksTrue", (470,)),
 }
