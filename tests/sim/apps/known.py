@@ -48,17 +48,6 @@ def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool
     return _may_be_duplicate(mesh, finding) and _did(mesh, *LOSE_STORE)
 
 
-def wait_never_ends_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
-    """A device never catches up if its peers have dropped its own last write to a table."""
-    is_stuck = finding.checker == "wait_ends" and "incoming groups" in finding.text
-    return is_stuck and _did(mesh, *LOSE_STORE) and _did(mesh, *DROP_HISTORY)
-
-
-def wait_never_ends_for_dropped_content(mesh: Mesh, finding: Finding) -> bool:
-    """A device waits for a large value or an attachment that its peers have dropped."""
-    return finding.checker == "wait_ends" and "large value" in finding.text and _did(mesh, *DROP_HISTORY)
-
-
 def chosen_row_stays_hidden(_mesh: Mesh, finding: Finding) -> bool:
     """Choosing an orphan closes its conflict even if the parent that comes back is hidden, and so the orphan too."""
     return finding.checker == "conflicts_resolve" and bool(finding.write) and _kind(finding) == "orphan"
@@ -85,7 +74,5 @@ KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     deleted_row_lacks_values,
     row_duplicated_after_release,
     rows_duplicated_after_losing_the_store,
-    wait_never_ends_after_losing_the_store,
-    wait_never_ends_for_dropped_content,
     chosen_row_stays_hidden,
 )

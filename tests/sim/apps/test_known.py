@@ -57,7 +57,7 @@ async def rows_duplicated_after_losing_the_store(mesh):
     await mesh.execute(a, "DELETE FROM t0")
 
 
-async def wait_never_ends_after_losing_the_store(mesh):
+async def rebuild_after_peers_dropped_an_own_write(mesh):
     a, b, _ = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
     await act(mesh, a, "sync")
@@ -67,7 +67,7 @@ async def wait_never_ends_after_losing_the_store(mesh):
     await act(mesh, a, "rebuild")
 
 
-async def wait_never_ends_for_dropped_content(mesh):
+async def conflict_with_content_that_peers_replaced(mesh):
     a, b, c = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
     await act(mesh, b, "sync", "fill_quota")
@@ -91,3 +91,11 @@ async def chosen_row_stays_hidden(mesh):
 def test_the_failure_still_occurs(name):
     outcome = play(globals()[name], devices=3)
     assert (outcome.findings, outcome.known) == ([], {name})
+
+
+@pytest.mark.parametrize(
+    "script", [rebuild_after_peers_dropped_an_own_write, conflict_with_content_that_peers_replaced]
+)
+def test_a_history_that_once_failed_passes(script):
+    outcome = play(script, devices=3)
+    assert (outcome.findings, outcome.known) == ([], set())
