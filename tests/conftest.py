@@ -25,6 +25,7 @@ pytest_plugins = [
     "support.platforms",
     "support.schema_template",
     "support.selection",
+    "support.fast_tier",  # imports support.selection
     "support.temp_root",
 ]
 

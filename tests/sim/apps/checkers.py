@@ -1,0 +1,255 @@
+"""What must hold once the mesh has synced. Each checker is a function that yields its findings."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from meshnode import Attachment
+from meshnode.api.views.conflicts import ConflictView, SideView
+from meshnode.errors import MeshError
+from sim.apps.device import Device
+from sim.apps.history import Rows, View, Write, key_of
+from sim.apps.mesh import Finding, Mesh, describe
+from sim.apps.schema import CONVERSION, columns_of
+from sim.chance import Chance
+from sim.watch import EXCUSE
+
+HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
+FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
+CONTENT_WAIT_S: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """What the users see while their files are equal."""
+
+    mesh: Mesh
+    rows: Rows
+    shown: View
+    conflicts: dict[Device, list[ConflictView]]  # open and closed
+
+    @classmethod
+    async def of(cls, mesh: Mesh) -> State:
+        rows = mesh.rows(mesh.members[0])
+        conflicts = {device: await device.node.conflicts(everything=True) for device in mesh.members}
+        return cls(mesh, rows, mesh.history.view(rows), conflicts)
+
+    def every_conflict(self) -> list[ConflictView]:
+        return [conflict for listed in self.conflicts.values() for conflict in listed]
+
+    def open_conflicts(self, device: Device) -> list[ConflictView]:
+        return [conflict for conflict in self.conflicts[device] if conflict.status == "open"]
+
+    def excuse(self, name: str) -> None:
+        self.mesh.happened[EXCUSE + name] += 1
+
+
+Findings = AsyncIterator[Finding]
+Checker = Callable[[State], Findings]
+
+
+async def nothing_lost(state: State) -> Findings:
+    """A value that no user saw and replaced is shown, or is in an open conflict."""
+    listed = _listed(state.mesh, state.every_conflict())
+    for write in state.mesh.history.writes.values():
+        if write.replaced or write in state.shown or write in listed:
+            continue
+        if write.at_risk:
+            state.excuse("only on a lost disk")
+        else:
+            closed = (each for each in state.every_conflict() if write in state.mesh.history.in_conflict(each))
+            yield Finding(f"{write}, is neither shown nor in an open conflict", write, next(closed, None))
+
+
+def _listed(mesh: Mesh, conflicts: Iterable[ConflictView]) -> set[Write]:
+    return {write for each in conflicts if each.status == "open" for write in mesh.history.in_conflict(each)}
+
+
+async def nothing_returns(state: State) -> Findings:
+    """A value that a user saw and replaced or deleted is not shown again, unless a conflict announces it."""
+    announced = {write for each in state.every_conflict() for write in state.mesh.history.in_conflict(each)}
+    for write, cell in state.shown.items():
+        if not write.replaced or write in announced:
+            continue
+        if write.repeated:
+            state.excuse("written again")
+        elif write.at_risk:
+            state.excuse("replaced on a lost disk")
+        elif write.deleted_unwatched:
+            state.excuse("deleted from a released file")
+        else:
+            yield Finding(
+                f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it", write
+            )
+
+
+async def hidden_rows_cannot_be_shown(state: State) -> Findings:
+    """SQLite refuses every row that a conflict hides."""
+    history = state.mesh.history
+    for device in state.mesh.members:
+        for conflict in state.open_conflicts(device):
+            hidden = conflict.theirs if conflict.shown == "ours" else conflict.ours
+            if conflict.kind not in HIDING or not isinstance(hidden.value, dict):
+                continue
+            state.mesh.happened["hidden rows"] += 1
+            await device.until_unlocked()
+            with device.connect(foreign_keys=True) as db:
+                if not _insert(db, conflict.table, hidden.value | conflict.key):
+                    continue
+                links = set(history.links(history.rows(db))) - set(history.links(state.rows))
+            if conflict.kind == "orphan" and any(
+                not link.parent or link not in history.written_links for link in links
+            ):
+                state.excuse("another row has the id of the parent")
+            else:
+                yield Finding(f"{device.name} could show the row of its {describe(conflict)}", conflict=conflict)
+
+
+def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
+    """Insert a row without committing, and return whether it meets all constraints, including the deferred ones."""
+    cells = {name: row[name] for name in columns_of(db, table) if name in row}
+    db.execute("BEGIN IMMEDIATE")
+    dangling = len(db.execute("PRAGMA foreign_key_check").fetchall())
+    try:
+        db.execute(f"INSERT INTO {table} ({', '.join(cells)}) VALUES (:{', :'.join(cells)})", cells)
+    except sqlite3.IntegrityError:
+        return False
+    return len(db.execute("PRAGMA foreign_key_check").fetchall()) <= dangling
+
+
+async def references_hold(state: State) -> Findings:
+    """A reference leads to the row that its writer meant, and not to another with the same id."""
+    history = state.mesh.history
+    for link in () if state.mesh.has("dangling") else history.links(state.rows):
+        state.mesh.happened["references"] += 1
+        if link in history.written_links:
+            continue
+        if history.ambiguous_tags.isdisjoint((link.child, link.parent)):
+            yield Finding(f"no user wrote {link}")
+        else:
+            state.excuse("a row has no tag, or had several")
+
+
+async def converted_once(state: State) -> Findings:
+    """A data migration applies to a value at most once."""
+    for table in state.mesh.schema.tables:
+        for row in state.rows[table]:
+            if (row["price"] or 0) % CONVERSION > 1:
+                yield Finding(
+                    f"the price of {table}{list(key_of(row))} was converted {row['price'] % CONVERSION} times"
+                )
+
+
+async def files_valid(state: State) -> Findings:
+    """The application's constraints hold in every file, and its trigger has counted every row."""
+    checks = {"PRAGMA integrity_check": [("ok",)], "SELECT n - (SELECT count(*) FROM t0) FROM total": [(0,)]}
+    if not state.mesh.has("dangling"):
+        checks["PRAGMA foreign_key_check"] = []
+    for device in state.mesh.members:
+        with device.connect() as db:
+            results = {sql: db.execute(sql).fetchall() for sql in checks}
+        for sql, expected in checks.items():
+            if results[sql] != expected:
+                yield Finding(f"{sql} gives {results[sql]} on {device.name}")
+
+
+async def attachments_readable(state: State) -> Findings:
+    """Every device has the content of the attachments in its file and in its open conflicts."""
+    for device in state.mesh.members:
+        needed = state.shown.keys() | _listed(state.mesh, state.conflicts[device])
+        for value, write in state.mesh.history.writes.items():
+            if write in needed and str(value).startswith("meshnode-attachment:"):
+                attachment = Attachment.parse(value)
+                try:
+                    pieces = [each async for each in device.node.read_attachment(attachment, timeout_s=CONTENT_WAIT_S)]
+                except MeshError as error:
+                    yield Finding(f"{device.name} cannot read {write}: {error}", write)
+                else:
+                    if b"".join(pieces) != attachment.name.encode():
+                        yield Finding(f"{device.name} has other content for {write}")
+
+
+async def check_is_clean(state: State) -> Findings:
+    """`meshnode check` finds no difference."""
+    for device in state.mesh.members:
+        report = await device.node.check()
+        if report.count:
+            yield Finding(f"{device.name} has {report.count} differences, first {report.differences[0]}")
+
+
+async def restart_signs_nothing(state: State) -> Findings:
+    """A node that starts with a current file has nothing to tell its peers."""
+    device = Chance(state.mesh.plan.seed, "restart").pick(state.mesh.members)
+    before = (await device.node.status()).events
+    async with device.undone():
+        await device.stop()
+        await device.start()
+        await device.flush()
+        after = (await device.node.status()).events
+    await device.start()
+    if after > before:
+        yield Finding(f"{device.name} signed an event when it started")
+
+
+async def conflicts_resolve(state: State) -> Findings:
+    """Each side of an open conflict has its content, and choosing either side has its effect."""
+    listed = [(device, conflict) for device in state.mesh.members for conflict in state.open_conflicts(device)]
+    for device, conflict in listed:
+        if not (conflict.ours.kept and conflict.theirs.kept):
+            yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
+    shuffled = Chance(state.mesh.plan.seed, "conflicts").shuffled(listed)
+    one_per_kind = {(each.kind, each.column is None): (device, each) for device, each in shuffled}
+    for device, conflict in listed if len(listed) <= FEW_CONFLICTS else one_per_kind.values():
+        for side in (conflict.ours, conflict.theirs):
+            text = f"{device.name} prefers {'ours' if side is conflict.ours else 'theirs'} in the {describe(conflict)}"
+            async with device.undone():
+                await device.start()
+                try:
+                    missing = await _choose(state, device, conflict, side)
+                except MeshError as error:
+                    if _has_hidden_parent(state.mesh, conflict, side, state.conflicts[device]):
+                        state.excuse("the parent's conflict comes first")
+                    else:
+                        yield Finding(f"{text}: {error}", conflict=conflict, error=error)
+                else:
+                    for write in missing[:1]:
+                        yield Finding(f"{text}: the file does not show {write}", write, conflict)
+
+
+async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> list[Write]:
+    """Resolve a conflict, and return the chosen values that the user does not get."""
+    mesh = state.mesh
+    if conflict.ours.site == conflict.theirs.site and side is getattr(conflict, conflict.shown, None):
+        await device.node.acknowledge_conflict(conflict.id)  # `prefer` would choose the other side
+    else:
+        await device.node.resolve_conflict(conflict.id, prefer=side.site)
+    mesh.happened["sides chosen"] += 1
+    await device.flush()
+    missing = mesh.history.on_side(conflict, side) - mesh.view(device).keys()
+    lost = missing - _listed(mesh, await device.node.conflicts())
+    if missing and not lost:
+        state.excuse("another conflict hides the chosen side")
+    return sorted(lost, key=lambda write: write.number)
+
+
+def _has_hidden_parent(mesh: Mesh, conflict: ConflictView, side: SideView, others: list[ConflictView]) -> bool:
+    """Return whether the side is an orphan, and another conflict hides a row in a table that it depends on."""
+    tables = mesh.schema.ancestors(conflict.table)
+    hidden = (each for each in others if each.kind in HIDING and each.detail and each.id != conflict.id)
+    return conflict.kind == "orphan" and side.value is not None and any(each.table in tables for each in hidden)
+
+
+QUICK: Final[tuple[Checker, ...]] = (
+    nothing_lost,
+    nothing_returns,
+    hidden_rows_cannot_be_shown,
+    references_hold,
+    converted_once,
+    files_valid,
+)
+"""These only look, and run at every sync."""
+
+CHECKERS: Final = (*QUICK, attachments_readable, check_is_clean, restart_signs_nothing, conflicts_resolve)
