@@ -50,6 +50,20 @@ def test_the_released_file_is_recognized_even_if_every_row_has_changed(key, tmp_
     assert agreed([a, b], VALUES) == [("ONE",), ("TWO",)]
 
 
+@pytest.mark.parametrize("then", ["", "VACUUM"], ids=["recognized", "unidentified"])
+def test_a_row_that_changed_elsewhere_during_a_release_is_not_duplicated(then, tmp_path):
+    a, b = adopted(tmp_path, SCHEMA.format("INTEGER"))
+    a.do(ROWS)
+    sync(a, b)
+    b.release()
+    b.do(then)
+    a.do("UPDATE t SET v = 'newer' WHERE id = 1")
+    a.settle()
+    b.receive(a)
+    b.adopt()
+    assert agreed([a, b], VALUES) == [("newer",), ("two",)]
+
+
 def test_a_database_that_was_restored_into_the_released_file_is_not_taken_for_it(tmp_path):
     a, b = adopted(tmp_path, SCHEMA.format("INTEGER"), ROWS)
     b.release()

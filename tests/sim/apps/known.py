@@ -38,11 +38,6 @@ def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
     return "meshnode rehydrate" in str(finding.error) and _did(mesh, *DROP_HISTORY, *LOSE_STORE)
 
 
-def row_duplicated_after_release(mesh: Mesh, finding: Finding) -> bool:
-    """Adopting a released file again gives a new id to each row that either side has changed meanwhile."""
-    return _may_be_duplicate(mesh, finding) and _did(mesh, "adopts again")
-
-
 def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
     """A device that first catches up with a peer that lacks its file's rows signs them again, as other rows."""
     return _may_be_duplicate(mesh, finding) and _did(mesh, *LOSE_STORE)
@@ -72,7 +67,6 @@ KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     conflict_closed_by_later_write,
     conflict_lost_with_the_store,
     deleted_row_lacks_values,
-    row_duplicated_after_release,
     rows_duplicated_after_losing_the_store,
     chosen_row_stays_hidden,
 )

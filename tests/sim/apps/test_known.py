@@ -94,7 +94,8 @@ def test_the_failure_still_occurs(name):
 
 
 @pytest.mark.parametrize(
-    "script", [rebuild_after_peers_dropped_an_own_write, conflict_with_content_that_peers_replaced]
+    "script",
+    [rebuild_after_peers_dropped_an_own_write, conflict_with_content_that_peers_replaced, row_duplicated_after_release],
 )
 def test_a_history_that_once_failed_passes(script):
     outcome = play(script, devices=3)

@@ -217,6 +217,8 @@ class Matcher:
         if not keys:
             return {column: own[column], token_column: token}
         candidates = [key for key, _ in same if not self._is_other_row(key[token_column], inserted_ms)]
+        if existing is Existing.UNIDENTIFIED and not candidates:  # it may be a later copy than its lack of traces says
+            candidates = [key for key, _ in same if self._shared_values(workspace, own, key) == len(table.app.columns)]
         if not inserted_ms and existing is Existing.ASK:
             raise self._question(own[column], "differs from the mesh's row with that id")
         if candidates and existing not in (Existing.ASK, Existing.MERGE):
@@ -226,12 +228,12 @@ class Matcher:
 
     def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
         """Return the first of the rows with one id that has had the most of these values. It may be a deleted one."""
+        return keys[0] if len(keys) == 1 else max(keys, key=lambda key: self._shared_values(workspace, own, key))
 
-        def shared_values(key: Values) -> int:
-            events = whole_rows.history(workspace.tx, self._table.no, self._table.encode_key(key))
-            return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
-
-        return keys[0] if len(keys) == 1 else max(keys, key=shared_values)
+    def _shared_values(self, workspace: Workspace, own: Values, key: Values) -> int:
+        """Count the values of a row of the file that the store's row with this key has ever had."""
+        events = whole_rows.history(workspace.tx, self._table.no, self._table.encode_key(key))
+        return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
 
     def _is_equal(self, own: Values, stored: StoreRow) -> bool:
         values = {**self._table.checks.defaults, **stored.values}
@@ -241,7 +243,7 @@ class Matcher:
         """Return whether the store's row was created after the file was copied, so that they only share an id."""
         born_ms = token_keys.born_ms(token)
         if inserted_ms is None:
-            return self._state.pristine and born_ms > 0
+            return self._state.pristine and born_ms > self._state.released_ms
         return born_ms != inserted_ms and born_ms >= self._synced_ms
 
     def _by_unique_value(self, workspace: Workspace, own: Values) -> Values | None:
