@@ -11,7 +11,7 @@ from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
 from sim.apps.device import Device
-from sim.apps.history import Rows, View, Write, key_of
+from sim.apps.history import Link, Rows, View, Write, key_of
 from sim.apps.mesh import Finding, Mesh, describe
 from sim.apps.schema import CONVERSION, columns_of
 from sim.chance import Chance
@@ -104,8 +104,17 @@ async def hidden_rows_cannot_be_shown(state: State) -> Findings:
                 not link.parent or link not in history.written_links for link in links
             ):
                 state.excuse("another row has the id of the parent")
+            elif conflict.kind == "orphan" and _was_also_given(state, device, links):
+                state.excuse("two devices gave it a parent with one id")
             else:
                 yield Finding(f"{device.name} could show the row of its {describe(conflict)}", conflict=conflict)
+
+
+def _was_also_given(state: State, device: Device, links: set[Link]) -> bool:
+    """Return whether another writer made one of these references lead to a row that has lost its id."""
+    clashes = (each for each in state.open_conflicts(device) if each.kind == "id")
+    tags = {(each.theirs if each.shown == "ours" else each.ours).value.get("tag") for each in clashes}
+    return any(link._replace(parent=tag) in state.mesh.history.written_links for link in links for tag in tags - {None})
 
 
 def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
