@@ -139,7 +139,9 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         entries = {table.name: bindings.choose_entry(context, tx, options, table) for table in tables}
         state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
         if added or not tables:
-            state.existing, state.modified_ms = Existing.ASK, app_file.modified_ms(path)
+            is_pending = state.existing in (Existing.NEW, Existing.UNIDENTIFIED)  # it holds for the added tables too
+            state.existing = state.existing if is_pending else Existing.ASK
+            state.modified_ms = app_file.modified_ms(path)
             state.awaits_peer |= _may_be_behind(context, tx, [entries[name] for name in added])
         if active is None:
             _note_origin(state, known, file, context.mesh_id)

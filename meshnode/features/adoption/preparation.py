@@ -160,11 +160,8 @@ class Preparation:
         return tables, {**others, **unnamed, **unfit}
 
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
-        """Follow the mesh's key forms and the node's tables. Return the definitions of tables that the file lacks."""
-        if state.inode != self._session.inode:  # a file that was rebuilt from a dump has edits without notes
-            for no in (no for no, each in workspace.bindings.items() if state.inode and not each.scan):
-                bindings.set_scan(workspace.tx, workspace.file_no, Scan.COMPARE, only=no)
-            state.inode = self._session.inode
+        """Follow what the mesh and the node say about the file's tables. Return the definitions of missing ones."""
+        self._notice_new_inode(workspace, state)
         for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):
             if not bindings.has_events(workspace.tx, table.no):
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.MATCH, only=table.no)
@@ -176,13 +173,21 @@ class Preparation:
                     way = "with" if table.token else "without"
                     self._problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
                 workspace.notice("schema-drift", table, sample)
+        undeclared_references.take_answers_of_members(workspace, self._session.read_file(workspace.tx))
         table_set.follow_renames_elsewhere(workspace, state, self._session.read_file(workspace.tx))
         return self._missing_tables(workspace, present)
+
+    def _notice_new_inode(self, workspace: Workspace, state: FileState) -> None:
+        """Scan a file that was moved into place. One that was rebuilt from a dump may have edits without notes."""
+        if state.inode not in (0, self._session.inode):
+            for no in (no for no, binding in workspace.bindings.items() if not binding.scan):
+                bindings.set_scan(workspace.tx, workspace.file_no, Scan.COMPARE, only=no)
+        state.inode = self._session.inode
 
     def _missing_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
         """Return the definitions of the tables that the file should show and lacks."""
         tx, file = workspace.tx, self._session.read_file(workspace.tx)
-        options, copies = undeclared_references.with_answers_of_members(workspace, file.options), []
+        options, copies = file.options, []
         if options.primary:
             options = table_set.include_added_tables(workspace, options, present)
         if options.was_empty:

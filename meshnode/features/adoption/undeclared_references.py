@@ -23,7 +23,8 @@ from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import Hidden
 from meshnode.features.adoption.sync.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.store.tables.adopted_files import FileOptions
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile
 
 
 def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> None:
@@ -60,7 +61,7 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
     return dict(keys)
 
 
-def with_answers_of_members(workspace: Workspace, options: FileOptions) -> FileOptions:
+def take_answers_of_members(workspace: Workspace, file: AdoptedFile) -> None:
     """Add the answers that were given on other devices, for the columns that have none here."""
     answers = {
         f"{table.app.name}.{column}": parent
@@ -68,7 +69,9 @@ def with_answers_of_members(workspace: Workspace, options: FileOptions) -> FileO
         for column, parent in workspace.mesh.table(table.schema, table.name).answers.items()
         if column in table.app.names
     }
-    return replace(options, references={**answers, **options.references})
+    if not answers.keys() <= file.options.references.keys():
+        options = replace(file.options, references={**answers, **file.options.references})
+        adopted_files.save(workspace.tx, file.path, options, file.state)
 
 
 def _incoming(edits: Iterable[Edit]) -> dict[str, set[Any]]:

@@ -57,6 +57,18 @@ def test_local_rows_follow_a_key_change_and_only_a_key_change(key, statements, e
     assert "unlinked" not in notices(b)
 
 
+@pytest.mark.parametrize(
+    ("moves", "expected"),
+    [([(2, 3), (1, 2)], [(2, "one"), (3, "two")]), ([(1, 3), (2, 1), (3, 2)], [(2, "one"), (1, "two")])],
+    ids=["shifted", "swapped"],
+)
+def test_local_rows_follow_integer_ids_that_are_used_again(moves, expected, tmp_path):
+    a, b = tagging(tmp_path, "INTEGER")
+    a.do(";".join(f"UPDATE tag SET name = {new} WHERE name = {old}" for old, new in moves))
+    sync(a, b)
+    assert b.query(TAGGED) == expected
+
+
 @pytest.mark.parametrize(("action", "tag"), [("SET NULL", None), ("SET DEFAULT", 9), ("NO ACTION", 3)])
 def test_a_key_change_applies_the_declared_action(action, tag, tmp_path):
     a, b = tagging(tmp_path, action=action)

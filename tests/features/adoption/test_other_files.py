@@ -97,6 +97,15 @@ def test_a_save_by_rename_pauses_until_the_user_says_that_it_has_edits(key, born
     assert agreed([a, b], VALUES) == [("added",), ("edited",), ("two",)]
 
 
+def test_adding_a_table_does_not_answer_the_question(tmp_path):
+    schema = SCHEMA.format("TEXT") + "; CREATE TABLE other (id TEXT PRIMARY KEY)"
+    a, b = adopted(tmp_path, schema, ROWS, tables=["t"])
+    save_by_rename(b, schema + "; INSERT INTO t VALUES (1, 'edited')")
+    b.settle(strict=False)
+    b.adopt(tables=["other"])
+    assert_asks(a, b, ["edited"])
+
+
 def test_an_edited_dump_that_keeps_the_triggers_is_scanned(tmp_path):
     a, b = adopted(tmp_path, SCHEMA.format("TEXT"), ROWS)
     with b.app() as db:
