@@ -6,6 +6,7 @@ import os
 import sqlite3
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -84,7 +85,7 @@ class _FileFacts:
     with_rows: set[str]  # the chosen tables that are not empty
     store_mesh: bytes | None  # see `_old_store_mesh`
     stamp_mesh: bytes | None  # the mesh in which it was adopted
-    has_mark: bool  # it is the file that was released at this path, with the same schema
+    has_mark: bool  # it is the file that was released at this path
     answer_warnings: list[str]  # about what the user says its rows are
 
 
@@ -181,9 +182,14 @@ def _read_file(
             with_rows={table.name for table in choice.tables if app_file.has_rows(db, table)},
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
-            has_mark=known is not None and 0 < known.state.released_mark == app_file.schema_version(db),
+            has_mark=known is not None and _has_mark(db, catalog, known),
             answer_warnings=warnings,
         )
+
+
+def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -> bool:
+    is_migrated = setup.schema_checksum(catalog, released.options.created) != released.state.released_schema
+    return setup.has_mark(db, released.state.released_mark, is_migrated=is_migrated)
 
 
 def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
@@ -192,11 +198,11 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
     The store lets go first. If the file is then left as it is, releasing it again finishes the job.
     """
 
-    def job(context: Context, tx: Tx) -> tuple[list[str], int]:
+    def job(context: Context, tx: Tx, checksum: int = 0) -> tuple[list[str], int]:
         assert file is not None
         if file.state.released:
             return [], file.state.released_mark
-        names, state = [], FileState(released=True, released_ms=context.env.wall_ms())
+        names, state = [], FileState(released=True, released_ms=context.env.wall_ms(), released_schema=checksum)
         if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
             state.released_mark = setup.new_mark(context.env.random_bytes(4))  # a paused file is no copy of the mesh's
         for no, binding in bindings.read_bindings(tx, file.no).items():
@@ -214,7 +220,8 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
         with app_file.transaction(db, write=True):
             if _old_store_mesh(db, path) and file is None:
                 raise StoreError(f"the database {path} belongs to another node: release it there")
-            tables, mark = ([], 0) if file is None else host.transact(job)
+            checksum = setup.schema_checksum(app_file.read_catalog(db), options.created)
+            tables, mark = ([], 0) if file is None else host.transact(partial(job, checksum=checksum))
             was_adopted = app_file.read_stamp(db) is not None
             for name in options.created if was_adopted else ():
                 db.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")

@@ -113,6 +113,7 @@ class FileState(msgspec.Struct, kw_only=True):
     released: bool = False
     released_ms: int = 0
     released_mark: int = 0  # the schema cookie that `release` gave the file, by which it is recognized
+    released_schema: int = 0  # a checksum of its schema at that time
     problem: str = ""  # why the file is paused
     question: Question = Question.NONE
     suspects: list[tuple[str, str, str]] = []  # for that question: `table.column`, its likely parent, and the evidence

@@ -7,6 +7,7 @@ or DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every p
 from __future__ import annotations
 
 import sqlite3
+import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -20,6 +21,7 @@ from meshnode.features.adoption.file.app_file import (
     POSITION,
     WRITTEN,
     has_table,
+    schema_version,
 )
 from meshnode.features.adoption.file.tables import AppTable, table_number
 from meshnode.store.tables.adopted_files import is_capture_trigger
@@ -32,6 +34,7 @@ _OWN_TABLES: Final = {
     POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
 _FIRST_MARK: Final = 2**29
+_MARK_CHANGES: Final = 10_000  # schema changes after which a released file is no longer recognized
 
 Catalog = Mapping[tuple[str, Any], Any]
 
@@ -156,10 +159,25 @@ def new_mark(random: bytes) -> int:
 def set_mark(db: sqlite3.Connection, mark: int) -> None:
     """Make a released file recognizable without leaving anything in it. Needs the write lock.
 
-    SQLite only compares the cookie with the one that it last read. Writing rows keeps it, and anything that could put
-    another database in the file changes it.
+    SQLite only compares the cookie with the one that it last read. Writing rows keeps it, and a schema change
+    adds one. So do VACUUM and restoring another database into the file.
     """
     db.execute(f"PRAGMA schema_version = {mark}")
+
+
+def has_mark(db: sqlite3.Connection, mark: int, *, is_migrated: bool) -> bool:
+    """Return whether the file is the one that got this mark. Only a migration explains a higher cookie."""
+    return mark > 0 and 0 <= schema_version(db) - mark <= (_MARK_CHANGES if is_migrated else 0)
+
+
+def schema_checksum(catalog: Catalog, without: Collection[str]) -> int:
+    """Return a checksum of the application's own schema, which adopting and releasing leave as it is."""
+    own = (
+        sql.replace(AUTOINCREMENT, "")
+        for (_, name), sql in catalog.items()
+        if isinstance(sql, str) and name not in without and not str(name).startswith(("sqlite_", "meshnode_"))
+    )
+    return zlib.crc32(repr(sorted(own)).encode())
 
 
 def journal_mode(db: sqlite3.Connection) -> str:
