@@ -31,6 +31,8 @@ def test_over_iroh(tmp_path, arguments):
     pytest_command = [sys.executable, "-m", "pytest", "-n0", "-q", f"--basetemp={tmp_path}", *arguments]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     with Lan(1, wired=False) as lan:
+        if "every_transport" in arguments:  # they expect one address, and iroh would move to ::1 whenever it is faster
+            lan.configure(0, "-6", "address", "flush", "dev", "lo")
         done = subprocess.run(
             [*lan.enter(0), *pytest_command],
             cwd=TESTS,
