@@ -247,7 +247,8 @@ class AdoptionService:
         step = await follower.settle(math.inf)
         if step.is_error:
             raise StoreError(f"{path} is adopted, but cannot sync yet: {step.problem}")
-        session, unchecked = follower.copy.session, [] if proposal.options.check_versions else [_UNCHECKED]
+        session = follower.copy.session
+        unchecked = [] if proposal.options.check_versions else [_UNCHECKED]
         return replace(
             view,
             signed=follower.copy.signed - signed,

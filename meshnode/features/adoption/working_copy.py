@@ -83,7 +83,8 @@ class WorkingCopy:
 
         With `only_if_written`, the store is not used unless the file has changed since the last round.
         """
-        asked, self.session.inode = None, app_file.inode(self._path)
+        self.session.inode = app_file.inode(self._path)  # before opening, so that a later replacement is noticed
+        asked = None
         try:
             with app_file.open_file(self._path) as db:
                 step = Step() if only_if_written and self._is_captured(db) else self._step(db)
@@ -271,6 +272,6 @@ class WorkingCopy:
 
 
 def _report_unlinked(tables: list[str], workspace: Workspace) -> None:
-    sample = "its rows were kept although their parent is gone, because that may only have got another key"
+    sample = "some rows refer to a key that is gone; they were kept, because their parent may have a new key"
     for table in tables:
         workspace.context.record_notice(workspace.tx, UNLINKED, None, sample, table=table)

@@ -71,7 +71,7 @@ class Reference:
     def wanted(self, row: Mapping[str, Any]) -> list[Any]:
         """Return the values that the parent must have."""
         return [
-            _as_integer(row.get(name)) if cast else row.get(name)
+            as_integer(row.get(name)) if cast else row.get(name)
             for name, cast in zip(self.columns, self.integers, strict=True)
         ]
 
@@ -154,7 +154,8 @@ def _comparable(value: Any, collation: str) -> Any:
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value
 
 
-def _as_integer(value: Any) -> Any:
+def as_integer(value: Any) -> Any:
+    """Convert a value as an integer key does, which takes '7' and 7.0 for 7."""
     if type(value) is str and value.isascii() and value.isdigit() and len(value) <= 18:
         return int(value)
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value

@@ -28,6 +28,7 @@ from meshnode.features.adoption.file import ledgers, sql_text
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import as_integer
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import quote
 
@@ -162,7 +163,7 @@ class Suspects:
                 continue
             if not (name in compared or (match and (parent.key or (naming.is_id and parent is not table)))):
                 continue
-            keys = self._keys_among(parent, {*map(_as_integer, values), *values})
+            keys = self._keys_among(parent, {*map(as_integer, values), *values})
             if values and parent.key:
                 is_plausible, is_likely = bool(keys), 2 * len(keys) >= len(values)
             else:  # `discogs_album_id` needs values to back it
@@ -184,7 +185,7 @@ class Suspects:
 
     def _role_clue(self, column: _Column, parent: _Table) -> _Clue | None:
         table, naming, values = column.table, column.naming, column.values
-        keys = self._keys_among(parent, {*map(_as_integer, values), *values})
+        keys = self._keys_among(parent, {*map(as_integer, values), *values})
         if not (keys or _is_comparable(column, parent)):
             return None
         evidence = ["its name suggests ids", _count(keys, values, parent)]
@@ -238,7 +239,7 @@ class Suspects:
         return found
 
     def _holds(self, suspect: Suspect, keys: Collection[Any]) -> bool:
-        if any(each in keys or _as_integer(each) in keys for each in self._incoming.get(suspect.name, ())):
+        if any(each in keys or as_integer(each) in keys for each in self._incoming.get(suspect.name, ())):
             return True
         return next(_present(self._db, suspect.table, suspect.column, keys), None) is not None
 
@@ -260,10 +261,6 @@ def _count(keys: Collection[Any], values: Collection[Any], parent: _Table) -> st
 
 def _is_rare(value: Any) -> bool:
     return type(value) is not int or abs(value) >= _SMALL
-
-
-def _as_integer(value: Any) -> Any:
-    return int(value) if type(value) is str and re.fullmatch("[0-9]{1,18}", value) else value
 
 
 def _is_comparable(column: _Column, parent: _Table) -> bool:

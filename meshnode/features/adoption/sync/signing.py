@@ -107,7 +107,8 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
             tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
         )
     if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
-        (delete, *of_duplicates), moved = outcome.changes, (row[0], base.unsigned.new_key)
+        delete, *of_duplicates = outcome.changes
+        moved = (row[0], base.unsigned.new_key)
         writes = _settle(workspace, moved, at_ms, found, allowed)
         return [*of_duplicates, *key_changes.mark(workspace, moved, delete, writes)]
     return outcome.changes
