@@ -137,7 +137,7 @@ def withheld_because(tx: Tx, table_no: int, reason: str, limit: int) -> list[byt
 
 
 def _select(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes, str | None]]:
-    for chunk in _chunks(keys):
+    for chunk in chunks(keys):
         yield from tx.execute(
             "SELECT key, state, reason FROM meshnode_rows "  # noqa: S608
             f"WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})",
@@ -149,7 +149,7 @@ def _packed(tx: Tx, table_no: int, keys: Iterable[bytes]) -> list[bytes]:
     return [state for _, state, _ in _select(tx, table_no, list(dict.fromkeys(keys)))]
 
 
-def _chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+def chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     """Split `keys` into chunks of the sizes in _SIZES, padding the last chunk with its last key."""
     start = 0
     while start < len(keys):

@@ -5,7 +5,7 @@ A local change is the difference between the file and its base, never between th
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
@@ -15,6 +15,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.features.adoption.file.tables import KEY_CLAIMS, Values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_states import chunks
 
 
 class Hidden(StrEnum):
@@ -120,6 +121,13 @@ def get(tx: Tx, row: RowId) -> BaseRow | None:
     return None if found is None else unpack(found[0])
 
 
+def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, BaseRow]:
+    """Return the base of each of these rows that has one."""
+    sql = "SELECT key, row FROM meshnode_base WHERE table_no = ? AND key IN ({})"
+    pages = (tx.execute(sql.format(",".join("?" * len(each))), (table_no, *each)) for each in chunks(keys))
+    return {key: unpack(row) for found in pages for key, row in found}
+
+
 def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, BaseRow]]:
     """Return the keys and base rows that follow a key."""
     sql = "SELECT key, row FROM meshnode_base WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?"
@@ -134,18 +142,32 @@ def unsigned_rows(tx: Tx, table_no: int) -> Iterator[tuple[bytes, BaseRow]]:
 
 def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -> None:
     """Store or remove a base row, and index it. `before` must be the stored version."""
-    if after is None:
-        tx.execute("DELETE FROM meshnode_base WHERE table_no = ? AND key = ?", row)
-    else:
-        tx.execute("INSERT OR REPLACE INTO meshnode_base VALUES (?, ?, ?)", (*row, _encode(after)))
-    if before is not None and after is not None and _linking(before) == _linking(after):
-        return
-    old, new = set(_links(row, before)), set(_links(row, after))
-    for link in old - new:
-        sql = "DELETE FROM meshnode_claims WHERE (table_no, claim, role, row_table_no, row_key) = (?, ?, ?, ?, ?)"
-        tx.execute(sql, (*link, *row))
-    for link in new - old:
-        tx.execute("INSERT OR IGNORE INTO meshnode_claims VALUES (?, ?, ?, ?, ?)", (*link, *row))
+    replace_all(tx, [(row, before, after)])
+
+
+def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow | None]]) -> None:
+    """Do what `replace` does, for several different rows."""
+    removed, stored, unlinked, added = [], [], list[tuple[object, ...]](), list[tuple[object, ...]]()
+    for row, before, after in changes:
+        if after is None:
+            removed.append(row)
+        else:
+            stored.append((*row, _encode(after)))
+        if before is None or after is None or _linking(before) != _linking(after):
+            old, new = set(_links(row, before)), set(_links(row, after))
+            unlinked += [(*link, *row) for link in old - new]
+            added += [(*link, *row) for link in new - old]
+    for sql, rows in (
+        ("DELETE FROM meshnode_base WHERE table_no = ? AND key = ?", removed),
+        ("INSERT OR REPLACE INTO meshnode_base VALUES (?, ?, ?)", stored),
+        (
+            "DELETE FROM meshnode_claims WHERE (table_no, claim, role, row_table_no, row_key) = (?, ?, ?, ?, ?)",
+            unlinked,
+        ),
+        ("INSERT OR IGNORE INTO meshnode_claims VALUES (?, ?, ?, ?, ?)", added),
+    ):
+        if rows:
+            tx.executemany(sql, rows)
 
 
 def linked(tx: Tx, table_no: int, claim: bytes, first: Role, last: Role | None = None) -> list[Link]:

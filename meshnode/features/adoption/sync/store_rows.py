@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
@@ -48,11 +48,21 @@ def written_ms(rank: Rank) -> int:
     return hlc_of_rank(rank).physical
 
 
-def load(tx: Tx, table: BoundTable, key_bytes: bytes) -> StoreRow | None:
+def load(tx: Tx, table: BoundTable, key: bytes) -> StoreRow | None:
     """Return a live or deleted row, or None if the store has no event for it."""
-    state = row_states.get(tx, table.no, key_bytes)
-    key: Any = None if state is None else cbor.load_untrusted(key_bytes)  # validated when it was stored
-    if state is None or key.keys() != set(table.key_names):  # left from an earlier primary key
+    state = row_states.get(tx, table.no, key)
+    return None if state is None else _with_cells(tx, table, key, state)
+
+
+def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, StoreRow]:
+    """Return those of these rows for which the store has an event."""
+    states = row_states.load(tx, table.no, keys)
+    return {key: row for key, (state, _) in states.items() if (row := _with_cells(tx, table, key, state))}
+
+
+def _with_cells(tx: Tx, table: BoundTable, key_bytes: bytes, state: RowState) -> StoreRow | None:
+    key: Any = cbor.load_untrusted(key_bytes)  # validated when it was stored
+    if key.keys() != set(table.key_names):  # left from an earlier primary key
         return None
     names = tuple(filter(state.columns.__contains__, table.cells))
     row = tx.execute(_select(table.text, names, tuple(key)), tuple(key.values())).fetchone() if state.exists else None
