@@ -305,7 +305,7 @@ class Sender:
             self._watermarks_refused = result.watermarks is None
             if self._watermarks_refused:
                 self._watermarks, self._watermarks_at = True, now_ms
-        if self._offer_delay is not None and result.seen_to:
+        if self._offer_delay is not None and result.seen_to is not None:
             self._offer_delay.noted(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
         fresh = self._learn(result.frames)
         if self._opening is not None or self._resend_from is not None or self._held:

@@ -105,7 +105,7 @@ class AdvanceResult:
     more: bool  # there is more to stage than there was room
     watermarks: tuple[WatermarkEntry, ...] | None = None  # set if requested and nothing is left to stage
     live_after: int = 0  # events up to this log position were sent live or left to the backlog
-    seen_to: int = 0  # the end of the log, if the stream uses offers
+    seen_to: int | None = None  # the end of the log, if it was scanned for offers
     waiting: bool = False  # whether relayed events are waiting to be offered
 
 

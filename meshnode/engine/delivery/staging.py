@@ -201,9 +201,9 @@ class FrameStager:
         return self._planner is not None and self._planner.passed_held
 
     @property
-    def seen_to(self) -> int:
-        """The last log position if the offer scan is complete, otherwise 0."""
-        return self._context.next_position - 1 if self._planner is not None and self._planner.scanned else 0
+    def seen_to(self) -> int | None:
+        """The last log position if the offer scan is complete, otherwise None."""
+        return self._context.next_position - 1 if self._planner is not None and self._planner.scanned else None
 
     @property
     def may_report(self) -> bool:

@@ -170,6 +170,18 @@ def test_waiting_for_delivery_is_not_slowed_by_delayed_offers(tmp_path: Path) ->
         assert all(settled(node, end.peer) for end in node.ends)
 
 
+def test_waiting_with_an_empty_log_does_not_hurry_the_first_offer(tmp_path: Path) -> None:
+    mesh = started(tmp_path, 3, full(3))
+    for end in mesh.ends:
+        end.carry_out(end.session.hurry(mesh.now_ms))
+    mesh.rest()
+    mesh.wires.pop((0, 2))  # so that only an offer can deliver the event
+    mesh.nodes[0].write("n", "x")
+    mesh.run(OFFER_WAIT_MS // 2)
+    assert everywhere(mesh, 0, 1)
+    assert not mesh.nodes[2].events()
+
+
 def test_a_peer_without_the_feature_is_sent_everything_as_before(tmp_path: Path) -> None:
     mesh = TimedMesh(tmp_path, 3, [])
     mesh.nodes[2].features = ("deflate",)
