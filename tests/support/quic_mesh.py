@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 from meshnode import Node, RowChange, join
 from meshnode.codec.framing import FrameReader
@@ -69,6 +71,25 @@ def counted() -> Iterator[Callable[[], Traffic]]:
     finally:
         for name, original in originals.items():
             setattr(Link, name, original)
+
+
+@contextmanager
+def muted(nodes: list[Node]) -> Iterator[None]:
+    """Delay the frames that these nodes send until the block ends."""
+    delayed: list[Callable[[], None]] = []
+
+    def delay(send: Callable[[bytes], None], data: bytes) -> None:
+        delayed.append(partial(send, data))
+
+    with ExitStack() as stack:
+        for node in nodes:
+            for site in node._mesh.peer_states:
+                link = node._mesh.network.driver_to(site).link
+                for name in ("send_control", "send_events"):
+                    stack.enter_context(patch.object(link, name, partial(delay, getattr(link, name))))
+        yield
+    for send in delayed:
+        send()
 
 
 async def measure_over_quic(folder: Path, count: int, writes: int) -> dict[str, Measured]:
