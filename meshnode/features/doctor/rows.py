@@ -15,7 +15,6 @@ from meshnode.features.mismatches.comparison import UPGRADE
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
-from meshnode.store.log.event_log import RECOVERY_HINT
 from meshnode.store.log.stalled_groups import HELD, REJECTED
 
 DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
@@ -162,9 +161,7 @@ def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
 def _stream(state: SyncStateView) -> Iterator[FindingView]:
     who = f"{state.name or 'a member'} ({state.short})"
     if state.stuck:
-        todo = "`meshnode check --repair` restarts the stream; see `meshnode sync-state`"
-        if RECOVERY_HINT in f"{state.why} {state.last_error}":
-            todo = "run that command; sync then resumes within a minute"
+        todo = "`meshnode check --repair` restarts the stream within a minute; see `meshnode sync-state`"
         yield failed("streams", f"sync with {who} is stalled: {state.why or state.last_error}", todo)
     elif state.rejected:
         todo = "check that device's clock and storage limits; `meshnode sync-state` shows the count"

@@ -414,7 +414,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         rows.evaluate_streams,
         [changed(STREAM, stuck=True, why=RECOVERY_HINT)],
         "fail",
-        "run that",
+        "skips the event",
     ),
     "a stuck stream": (rows.evaluate_streams, [changed(STREAM, stuck=True, why="frame 3")], "fail", "frame 3"),
     "rejected events": (rows.evaluate_streams, [changed(STREAM, rejected=3, reoffers=3)], "warn", "3 events"),
