@@ -76,4 +76,6 @@ def supply(engine, *values):
 
 def stall(engine, value):
     """Record that no member has this content."""
-    engine.context.transact(lambda tx: content.set_problem(tx, [LargeValue.of(value).blob], "unavailable"))
+    engine.context.transact(
+        lambda tx: content.set_problem(tx, [LargeValue.of(value).blob], content.Problem.UNAVAILABLE)
+    )

@@ -14,6 +14,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.value_lookup import lookup_values
+from meshnode.store.tables.withholding import Cause
 
 ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write
 _UNINDEXED: Final = "unindexed_blobs"  # meta key, set by the migration to format 10
@@ -25,7 +26,7 @@ def step(context: Context, tx: Tx) -> bool:
         if (table := context.destination(tx, entry)) is None:
             continue
         due = waiting_rows.due(tx, table.no, ROWS_PER_STEP)
-        withheld = row_states.withheld_because(tx, table.no, waiting_rows.NO_CONTENT, -1)
+        withheld = row_states.withheld_because(tx, table.no, Cause.NO_CONTENT, -1)
         ready = next((key for key in withheld if _has_content(context, tx, table.no, key)), None)
         if due or ready:
             materializer = Materializer(context, tx, detector=ConflictDetector(context, tx, local=False))

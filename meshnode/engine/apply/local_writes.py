@@ -30,7 +30,7 @@ from meshnode.store.blobs import content, large_values
 from meshnode.store.blobs import settings as blob_settings
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.token_keys import birth_token, complete_key
 
@@ -92,7 +92,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     for entry, row in batch.rows.withheld:
         if row.reason_before is None:
             shown = key_text(cbor.decode_untrusted(row.key_bytes))
-            raise UsageError(f"table {entry.text!r} does not allow row {shown}: {row.reason}")
+            raise UsageError(f"table {entry.text!r} does not allow row {shown}: {withholding.describe(row.reason)}")
     return events
 
 

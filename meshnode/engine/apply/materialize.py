@@ -28,7 +28,7 @@ from meshnode.store.log.changes import RowChange
 from meshnode.store.log.event_log import NewEvent
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.previous_values import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
@@ -239,7 +239,7 @@ class Materializer:
 
     def _note_withheld(self, entry: TableEntry, write: RowWrite) -> None:
         self.withheld.append((entry, write))
-        sample = f"row {_key_text(write)} is withheld: {write.reason}"
+        sample = f"row {_key_text(write)} is withheld: {withholding.describe(write.reason)}"
         self._context.record_notice(self._tx, "withheld", None, sample, table=entry.text)
 
     def _note_resurrected(self, entry: TableEntry, write: RowWrite) -> None:

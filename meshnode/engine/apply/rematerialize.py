@@ -23,7 +23,7 @@ from meshnode.store.log import changes
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, withholding
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 from meshnode.store.tables.previous_values import NOTHING, old_values, written_columns
@@ -223,7 +223,7 @@ class Rematerializer:
     def _change(self, each: RowUpdate, write: RowWrite, shown: Shown | None) -> changes.ChangeRow | None:
         existed = write.fold.existed and each.reason is None
         if write.reason is not None:
-            sample = f"row {key_text(each.key)} is withheld: {write.reason}"
+            sample = f"row {key_text(each.key)} is withheld: {withholding.describe(write.reason)}"
             self._context.record_notice(self._tx, "withheld", None, sample, table=self._entry.text)
         op = self._operation(each, write)
         exists = write.reason is None and each.after.exists

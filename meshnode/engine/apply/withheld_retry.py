@@ -13,7 +13,7 @@ from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
-from meshnode.store.tables.table_writer import UNTRIED
+from meshnode.store.tables.withholding import Cause
 
 ROWS_PER_STEP: Final = 16  # small, so that a rollback wastes little work
 
@@ -24,7 +24,7 @@ def step(context: Context, tx: Tx) -> bool:
         destination = context.destination(tx, entry)
         if destination is None:
             continue  # its withheld rows are retried once the table is usable
-        keys = row_states.withheld_because(tx, destination.no, UNTRIED, ROWS_PER_STEP)
+        keys = row_states.withheld_because(tx, destination.no, Cause.UNTRIED, ROWS_PER_STEP)
         if keys:
             materializer = Materializer(context, tx)
             materializer.retry(entry, destination, keys)

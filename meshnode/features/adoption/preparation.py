@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -26,12 +26,8 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState, Position
+from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState, Position, Wait
 from meshnode.store.tables.pending_rows import RowId
-
-AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
-AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
-AWAITS_CONTENT: Final = "its rows are not signed until the large values of the mesh's matching rows have arrived"
 
 
 class Preparation:
@@ -72,7 +68,7 @@ class Preparation:
             with app_file.transaction(db, write=True):
                 pass  # one of its transactions may still be open
             # Any other problem, such as a lock that the application held for long, has interrupted capture.
-            session.saw_migration = session.state.problem in ("", AWAITS_CHANGESET)
+            session.saw_migration = not session.state.problem or session.state.wait is Wait.CHANGESET
         self._prepared, session.is_announced = None, False
         if missing and not is_migrating:
             with app_file.transaction(db, write=True):
@@ -97,15 +93,15 @@ class Preparation:
         self._install(db, catalog, numbered, None if expected else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
-    def matching_problem(self, db: sqlite3.Connection) -> str:
-        """Return why the file's existing rows may not be matched with the store yet, or an empty string."""
+    def matching_problem(self, db: sqlite3.Connection) -> Wait | str:
+        """Return what the file's existing rows wait for before they are matched, as a code or else as text."""
         session = self._session
         if not session.state.awaits_peer and session.state.existing in (Existing.COPY, Existing.CURRENT):
-            return ""  # the store has merged everything that this file has ever shown
+            return Wait.NONE  # the store has merged everything that this file has ever shown
         matching = (table for table in session.tables if session.bindings[table.no].scan is Scan.MATCH)
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
         if tables and session.state.awaits_peer and not session.host.caught_up():
-            return AWAITS_PEER
+            return Wait.PEER
         if session.state.existing is Existing.NEW and (unshared := session.run(partial(_unshared, tables))):
             return (
                 f"its rows are not replaced until another device syncs {', '.join(map(repr, unshared))}, which would "
@@ -113,9 +109,9 @@ class Preparation:
             )
         waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
         if waiting:
-            return AWAITS_CONTENT
+            return Wait.CONTENT
         if not (tables and session.state.awaits_peer):
-            return ""
+            return Wait.NONE
 
         def job(_workspace: Workspace, state: FileState) -> None:
             state.awaits_peer = False

@@ -21,7 +21,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.schema_records import FileVersion
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Question, Queue
+from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Question, Queue, Wait
 from meshnode.store.tables.definition import quote
 
 T = TypeVar("T")
@@ -129,11 +129,11 @@ class Session:
                 return file
         raise NotFoundError(f"{self.path} is no longer adopted")
 
-    def record_problem(self, problem: str, asked: QuestionError | None) -> None:
+    def record_problem(self, problem: str, wait: Wait, asked: QuestionError | None) -> None:
         """Store why the file is not current, for `status` and `wait`."""
 
         def job(_workspace: Workspace, state: FileState) -> None:
-            state.problem, state.question = problem, asked.question if asked else Question.NONE
+            state.problem, state.wait, state.question = problem, wait, asked.question if asked else Question.NONE
             state.suspects = [(each.name, each.likely, each.evidence) for each in (asked.suspects if asked else ())]
 
         if problem != self.state.problem:

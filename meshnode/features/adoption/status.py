@@ -19,7 +19,6 @@ from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
 UNSIGNED: Final = "some SQL writes are not signed yet: run the node"
-_LOCKED: Final = "is locked by another program"
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
@@ -66,9 +65,7 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
     """Return the problems that a running node cannot resolve by itself, by path."""
     reasons = {}
     for file in adopted_files.read_all(tx):
-        from meshnode.features.adoption.working_copy import Step  # loads the engine
-
-        path, problem = home / file.path, file.state.problem
+        path, problem = home / file.path, "" if file.state.wait else file.state.problem
         try:
             with app_file.open_file(path) as db:
                 app_file.schema_version(db)
@@ -76,7 +73,7 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
             pass
         except MeshError as error:
             problem = str(error)
-        if problem and not (Step(problem=problem).is_routine or problem.endswith(_LOCKED)):
+        if problem:
             reasons[str(path)] = problem
     return reasons
 

@@ -19,7 +19,7 @@ from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, await_version
-from meshnode.features.adoption.preparation import AWAITS_CHANGESET, AWAITS_CONTENT, AWAITS_PEER, Preparation
+from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
@@ -27,11 +27,17 @@ from meshnode.features.adoption.sync import checkout, signing
 from meshnode.features.adoption.sync.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure_store
-from meshnode.store.tables.adopted_files import Existing, FileState
+from meshnode.store.tables.adopted_files import Existing, FileState, Wait
 from meshnode.store.tables.pending_rows import RowId
 
 UNLINKED: Final = "unlinked"
 """The notice kind for rows of a local table whose parent was either deleted or given another key."""
+
+WAIT_TEXTS: Final = {
+    Wait.PEER: "its rows are not signed until this device has caught up with another member",
+    Wait.CHANGESET: "some rows wait for the rest of a transaction",
+    Wait.CONTENT: "its rows are not signed until the large values of the mesh's matching rows have arrived",
+}
 
 NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
 NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
@@ -46,11 +52,19 @@ class Step(NamedTuple):
     problem: str = ""  # why the file is not current
     retry: bool = False  # time alone may change that, or allow a repair or signature
     is_error: bool = False  # the file or the store could not be used
+    wait: Wait = Wait.NONE  # the problem as a code, if it ends without the user
+
+    @classmethod
+    def waiting(cls, reason: Wait | str, *, more: bool = False) -> Step:
+        """Return the result of a round that cannot finish yet."""
+        if isinstance(reason, Wait):
+            return cls(more, WAIT_TEXTS[reason], retry=True, wait=reason)
+        return cls(more, reason, retry=True)
 
     @property
     def is_routine(self) -> bool:
         """Whether the problem is one that syncing resolves."""
-        return self.problem in (AWAITS_PEER, AWAITS_CONTENT, AWAITS_CHANGESET)
+        return self.wait in (Wait.PEER, Wait.CHANGESET, Wait.CONTENT)
 
 
 class _UncheckedError(Exception):
@@ -93,9 +107,10 @@ class WorkingCopy:
         except QuestionError as question:
             step, asked = Step(problem=str(question)), question
         except MeshError as error:
-            step = Step(problem=str(error), retry=True, is_error=True)
+            is_locked = isinstance(error, BusyError) and isinstance(error.__cause__, sqlite3.Error)
+            step = Step(problem=str(error), retry=True, is_error=True, wait=Wait.LOCK if is_locked else Wait.NONE)
         with suppress(MeshError):  # the store may be what failed
-            self.session.record_problem(step.problem, asked)
+            self.session.record_problem(step.problem, step.wait, asked)
         return step
 
     def _is_captured(self, db: sqlite3.Connection) -> bool:
@@ -114,7 +129,7 @@ class WorkingCopy:
         with app_file.transaction(db):
             session.verify(db)
             if problem := self._preparation.matching_problem(db):
-                return Step(problem=problem, retry=True)
+                return Step.waiting(problem)
             captured = self._capture(db)
             overflowed = captured and any(
                 id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered
@@ -131,9 +146,11 @@ class WorkingCopy:
         plan = self._check_out(db, force=overflowed or (is_new and captured) or self._notes_are_due())
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
-        waits = plan.delayed or plan.awaits_repair or session.has_deferred or bool(session.state.recount)
+        if plan.delayed:
+            return Step.waiting(Wait.CHANGESET, more=plan.more)
+        waits = plan.awaits_repair or session.has_deferred or bool(session.state.recount)
         problem = waiting_text(plan.awaited) if plan.awaited else self._preparation.problem
-        return Step(plan.more, AWAITS_CHANGESET if plan.delayed else problem, waits)
+        return Step(plan.more, problem, waits)
 
     # --- Capture
 

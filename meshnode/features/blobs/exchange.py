@@ -18,12 +18,12 @@ from meshnode.features.blobs.outgoing import unconfirmed
 from meshnode.features.blobs.pacing import Pacer
 from meshnode.features.blobs.server import BlobServer
 from meshnode.features.blobs.streams import Requester
-from meshnode.features.blobs.wanted import LOST, UNAVAILABLE, only_for_conflicts, wanted_blobs
+from meshnode.features.blobs.wanted import only_for_conflicts, wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import content
-from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
@@ -123,7 +123,7 @@ class BlobExchange:
 
     async def _mark_unavailable(self) -> bool:
         """Record which blobs no connected peer can supply. Return whether any are still wanted."""
-        wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem != LOST]
+        wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem is not Problem.LOST]
         await self._mark_lost([each for each in wanted if each.problem])
         hopeful = [each.blob for each in wanted if not each.problem]
         now = asyncio.get_running_loop().time()
@@ -133,7 +133,7 @@ class BlobExchange:
             if not any(blob in fetcher.available for fetcher in self._fetchers)
         }
         if overdue := [blob for blob, since in self._sourceless.items() if now - since >= UNAVAILABLE_AFTER_S]:
-            await self._storage.transact(lambda _context, tx: content.set_problem(tx, overdue, UNAVAILABLE))
+            await self._storage.transact(lambda _context, tx: content.set_problem(tx, overdue, Problem.UNAVAILABLE))
         return bool(wanted)
 
     async def _mark_lost(self, stalled: list[StoredBlob]) -> None:
@@ -162,7 +162,7 @@ class BlobExchange:
 
 
 def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
-    if content.set_problem(tx, blobs, LOST):
+    if content.set_problem(tx, blobs, Problem.LOST):
         text = "no member has the content of a value in an open conflict, so only the other value can be chosen"
         context.record_notice(tx, CONFLICT_VALUE_LOST, None, text)
         tx.blobs_touched = True

@@ -16,6 +16,7 @@ from meshnode.features.blobs.wanted import reserved_blobs, wanted_blobs
 from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, PARTS_PER_REQUEST
 from meshnode.model.blobs import Blob
 from meshnode.runtime.storage import Storage
+from meshnode.store.blobs.content import Problem
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.blob_frames import Get, Holding
@@ -70,7 +71,7 @@ class BlobFetcher:
         changed = self._stored_any and changes != self._storage.engine.context.blob_changes
         return changed and asyncio.get_running_loop().time() - begun > REPLAN_S
 
-    async def _download(self, blob: Blob, problem: str) -> None:
+    async def _download(self, blob: Blob, problem: Problem) -> None:
         self._claimed.add(blob)
         try:
             await self._transfer(blob)
@@ -79,7 +80,7 @@ class BlobFetcher:
             if isinstance(error, MalformedError):
                 self._distrusted[blob] = asyncio.get_running_loop().time() + DISTRUST_S
                 self.available.discard(blob)
-            elif problem == parts.NO_ROOM_PROBLEM:
+            elif problem is Problem.NO_ROOM:
                 return  # already recorded, and a full device retries every blob in every round
             await self._storage.transact(partial(parts.record_failure, self.peer, blob, error), self.peer)
         finally:
@@ -118,7 +119,7 @@ class BlobFetcher:
             await write_part_untrusted(self._storage, self.peer, blob, part, data)
 
 
-def _plan(tx: Tx) -> tuple[dict[Blob, str], frozenset[int]]:
+def _plan(tx: Tx) -> tuple[dict[Blob, Problem], frozenset[int]]:
     """Return the wanted blobs with their problems, and the numbers of those for which room is reserved."""
     wanted = wanted_blobs(tx)
     return {each.blob: each.problem for each in wanted}, reserved_blobs(tx, wanted)

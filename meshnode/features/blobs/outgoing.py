@@ -10,7 +10,7 @@ from meshnode.features.blobs.row_needs import RowNeeds
 from meshnode.features.blobs.wanted import needed_blobs, replicated_tables, wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.store.blobs import content, holders, references, waiting_rows
-from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.pending_rows import RowId
@@ -75,7 +75,7 @@ def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -
     )
     for no, hash_, size, position, author_no, table_no, physical in rows:
         if allowed(table_no, physical):
-            found[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, ""), position, author_no, table_no)
+            found[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, Problem.NONE), position, author_no, table_no)
     return list(found.values())
 
 

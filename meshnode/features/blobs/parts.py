@@ -11,7 +11,7 @@ from meshnode.errors import MalformedError, NoRoomError
 from meshnode.limits import FREE_DISK_BYTES, MIB
 from meshnode.model.blobs import Blob
 from meshnode.store.blobs import content, holders, references, settings
-from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.blob_frames import DIGESTS
@@ -21,7 +21,6 @@ if TYPE_CHECKING:  # read-only commands do not load the engine
 
 NO_ROOM: Final = "blob-no-room"
 WRONG_CONTENT: Final = "blob-invalid"
-NO_ROOM_PROBLEM: Final = "the blob quota or the disk is full: see `meshnode notices`"
 _VALUE_COPIES: Final = 4  # the blob and its table cell, and for an adopted file also the base row and the file
 
 
@@ -99,5 +98,5 @@ def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError,
     """Record why a blob was not stored. Its rows keep waiting, and all others sync as usual."""
     if isinstance(error, MalformedError):
         context.record_notice(tx, WRONG_CONTENT, peer, f"{error}; it was discarded and is requested again")
-    elif content.set_problem(tx, [blob], NO_ROOM_PROBLEM):
+    elif content.set_problem(tx, [blob], Problem.NO_ROOM):
         context.record_notice(tx, NO_ROOM, None, str(error))

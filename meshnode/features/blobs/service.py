@@ -126,7 +126,7 @@ class AttachmentService:
                 yield stored
                 missing, end = stored.missing, loop.time() + timeout_s
             elif loop.time() >= end:
-                why = stored.problem or "no member is sending it"
+                why = stored.problem.text or "no member is sending it"
                 raise BehindError(f"the attachment has not arrived after {timeout_s:g} s without progress: {why}")
             if not missing:
                 return

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from meshnode.api.views.common import BlobsView
 from meshnode.features.blobs.row_needs import RowNeeds
 from meshnode.model.blobs import Blob, LargeValue
 from meshnode.model.formatting import pluralize
 from meshnode.store.blobs import content, references, settings, waiting_rows
-from meshnode.store.blobs.content import StoredBlob
+from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import row_states
 from meshnode.store.tables.value_lookup import lookup_values
-
-UNAVAILABLE: Final = "no connected member has the content, and members that download on demand do not relay it"
-LOST: Final = "no member has the content any more"
+from meshnode.store.tables.withholding import Cause
 
 
 def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool = False) -> list[StoredBlob]:
@@ -42,7 +39,7 @@ def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool =
         f"   OR +table_no IN ({_listed([each.no for each in eager])})))"
         " ORDER BY EXISTS (SELECT 1 FROM meshnode_waiting WHERE blob_no = no) DESC, requested DESC, no DESC"
     )
-    return [StoredBlob(no, Blob(hash_, size), missing, problem) for no, hash_, size, missing, problem in found]
+    return [StoredBlob(no, Blob(hash_, size), missing, Problem(problem)) for no, hash_, size, missing, problem in found]
 
 
 def replicated_tables(tx: Tx) -> list[TableEntry]:
@@ -64,7 +61,7 @@ def _needed(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
     return [
         each
         for each in wanted
-        if not each.problem or (needs.is_row_value(each) if each.problem == LOST else needs.includes(each))
+        if not each.problem or (needs.is_row_value(each) if each.problem is Problem.LOST else needs.includes(each))
     ]
 
 
@@ -120,7 +117,7 @@ def _rows_due(tx: Tx) -> bool:
     if waiting_rows.any_due(tx):
         return True
     for table_no in (each.no for each in TableNumbers().known(tx) if each.registered and each.no is not None):
-        for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1):
+        for key in row_states.withheld_because(tx, table_no, Cause.NO_CONTENT, -1):
             state = row_states.get(tx, table_no, key)
             values = lookup_values(tx, SiteNumbers(), state.columns if state else {}).values()
             if all(content.has(tx, each.blob) for each in values if type(each) is LargeValue):
@@ -129,7 +126,7 @@ def _rows_due(tx: Tx) -> bool:
 
 
 def _problem(blobs: Sequence[StoredBlob]) -> str:
-    return next((each.problem for each in blobs if each.problem), "")
+    return next((each.problem.text for each in blobs if each.problem), "")
 
 
 def _listed(numbers: Sequence[int | None]) -> str:

@@ -14,7 +14,7 @@ from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import ProtocolError
 from meshnode.features.blobs import outgoing, parts
-from meshnode.features.blobs.wanted import UNAVAILABLE, wanted_blobs
+from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles.bundle_format import encode_bundle_frame
 from meshnode.limits import BLOB_CHUNK_BYTES, BLOBS_PER_QUESTION, KIB
 from meshnode.model.blobs import Blob
@@ -102,4 +102,4 @@ def finish_import(context: Context, tx: Tx, *, peer: bytes, wants: Sequence[Blob
     holders.remove(tx, stream.no, [stored.no for blob in wants if (stored := content.find(tx, blob))])
     if wants:
         holders.set_supported(tx, stream.no, context.clock.physical, supported=True)
-    content.set_problem(tx, [each.blob for each in wanted_blobs(tx) if not each.problem], UNAVAILABLE)
+    content.set_problem(tx, [each.blob for each in wanted_blobs(tx) if not each.problem], content.Problem.UNAVAILABLE)

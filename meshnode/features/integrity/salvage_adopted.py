@@ -15,7 +15,7 @@ from meshnode.features.integrity.salvage_reader import Salvage, insert
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import FileOptions, FileState, Position
+from meshnode.store.tables.adopted_files import FileOptions, FileState, Position, Wait
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.manifest import Manifest
 
@@ -41,7 +41,7 @@ def _state_of(row: dict[str, Any]) -> bytes | None:
     with suppress(*UNREADABLE):
         state = msgspec.msgpack.decode(row["state"], type=FileState)
         state.position, state.planned, state.note, state.problem = Position(), None, None, ""
-        state.awaits_peer, state.modified_ms, state.note_before_match = True, 0, None
+        state.wait, state.awaits_peer, state.modified_ms, state.note_before_match = Wait.NONE, True, 0, None
         return msgspec.msgpack.encode(state)
     return None
 

@@ -37,7 +37,7 @@ from meshnode.store.log import changes, event_log, held, notices, removed_ranges
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
-from meshnode.store.tables import adopted_files, row_states, skipped_versions
+from meshnode.store.tables import adopted_files, row_states, skipped_versions, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 from meshnode.store.tables.token_keys import complete_key
@@ -207,7 +207,7 @@ def remove_row(
     write = RowWrite(key_bytes, tuple([key[column.name] for column in destination.key]), fold)
     TableWriter(tx, context.env.sqlite, destination, context.sites, context.pending.barred).write([write])
     if write.reason is not None:
-        raise UsageError(f"cannot delete the row from table {entry.text!r}: {write.reason}")
+        raise UsageError(f"cannot delete the row from table {entry.text!r}: {withholding.describe(write.reason)}")
     row_states.remove(tx, destination.no, [key_bytes])
     return before is not None and before[0].exists and before[1] is None
 

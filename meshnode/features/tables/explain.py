@@ -11,7 +11,7 @@ from meshnode.api.views.common import CellView, ClockView, RowExplanation, Value
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.site import site_text
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries
+from meshnode.store.tables import queries, withholding
 
 _SITE: Final = slice(16, 32)  # byte ranges within a rank
 _EVENT: Final = slice(32, 64)
@@ -31,7 +31,7 @@ def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation |
         key=key,
         exists=row is not None,
         withheld=state.exists and stored.reason is not None,
-        reason=stored.reason or (_TAKEN_OUT if state.exists and row is None else ""),
+        reason=withholding.describe(stored.reason) or (_TAKEN_OUT if state.exists and row is None else ""),
         existence=_clock(state.upsert or state.tombstone),
         tombstone=_clock(state.tombstone),
         horizon=(horizon.physical, horizon.logical) if any(horizon) else None,

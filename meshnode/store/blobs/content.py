@@ -7,12 +7,40 @@ up and erased with it. A chunk is verified when it arrives and again each time i
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from enum import StrEnum
+from typing import Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import BLOB_CHUNK_BYTES
 from meshnode.model.blobs import Blob, split_chunks
 from meshnode.store.sqlite.database import Tx
+
+
+class Problem(StrEnum):
+    """Why a blob's missing chunks are not arriving."""
+
+    NONE = ""
+    UNAVAILABLE = "unavailable"
+    LOST = "lost"
+    NO_ROOM = "no-room"
+
+    @classmethod
+    def _missing_(cls, value: object) -> Problem:
+        """Read the sentence that an earlier release stored."""
+        return cls.NO_ROOM if value == _RELEASED_NO_ROOM else cls.UNAVAILABLE
+
+    @property
+    def text(self) -> str:
+        """The problem in words for the user."""
+        return _TEXTS.get(self, "")
+
+
+_RELEASED_NO_ROOM: Final = "the blob quota or the disk is full: see `meshnode notices`"  # stored, so it never changes
+_TEXTS: Final = {
+    Problem.UNAVAILABLE: "no connected member has the content, and members that download on demand do not relay it",
+    Problem.LOST: "no member has the content any more",
+    Problem.NO_ROOM: "the blob quota or the disk is full: see `meshnode notices`",
+}
 
 
 class StoredBlob(NamedTuple):
@@ -21,7 +49,7 @@ class StoredBlob(NamedTuple):
     no: int
     blob: Blob
     missing: int  # chunks
-    problem: str  # why the missing chunks are not arriving
+    problem: Problem
 
     @property
     def missing_bytes(self) -> int:
@@ -32,7 +60,7 @@ class StoredBlob(NamedTuple):
 def find(tx: Tx, blob: Blob) -> StoredBlob | None:
     """Return a blob's state, or None if it is unknown."""
     row = tx.execute("SELECT no, missing, problem FROM meshnode_blobs WHERE hash = ? AND size = ?", blob).fetchone()
-    return None if row is None else StoredBlob(row[0], blob, row[1], row[2])
+    return None if row is None else StoredBlob(row[0], blob, row[1], Problem(row[2]))
 
 
 def has(tx: Tx, blob: Blob) -> bool:
@@ -141,10 +169,10 @@ def request(tx: Tx, blob: Blob) -> None:
     tx.blobs_touched = True
 
 
-def set_problem(tx: Tx, blobs: Iterable[Blob], problem: str) -> bool:
+def set_problem(tx: Tx, blobs: Iterable[Blob], problem: Problem) -> bool:
     """Record why missing blobs are not arriving. Return whether that is news for any of them."""
     sql = "UPDATE meshnode_blobs SET problem = ? WHERE hash = ? AND size = ? AND missing AND problem <> ?"
-    return bool(tx.executemany(sql, [(problem, *blob, problem) for blob in blobs]).rowcount > 0)
+    return bool(tx.executemany(sql, [(problem.value, *blob, problem.value) for blob in blobs]).rowcount > 0)
 
 
 def any_problem(tx: Tx) -> bool:
@@ -155,4 +183,4 @@ def any_problem(tx: Tx) -> bool:
 def known(tx: Tx) -> list[StoredBlob]:
     """Return every blob that has an address."""
     rows = tx.execute("SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE hash NOT NULL")
-    return [StoredBlob(no, Blob(hash_, size), missing, problem) for no, hash_, size, missing, problem in rows]
+    return [StoredBlob(no, Blob(hash_, size), missing, Problem(problem)) for no, hash_, size, missing, problem in rows]

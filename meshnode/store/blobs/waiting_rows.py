@@ -8,9 +8,6 @@ from typing import Final
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
 
-NO_CONTENT: Final = "the content of a large value is missing or damaged"
-"""Why a row is withheld if a rebuild needs such a value. It has no earlier version to show meanwhile."""
-
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
 
 

@@ -45,6 +45,25 @@ class Question(StrEnum):
     MISSING = "missing"  # what becomes of the rows that a rebuild left out
 
 
+class Wait(StrEnum):
+    """What a file waits for, if its problem is one that ends without the user."""
+
+    NONE = ""
+    PEER = "peer"
+    CHANGESET = "changeset"
+    CONTENT = "content"
+    LOCK = "lock"  # the application's
+
+
+# Earlier releases stored only a sentence. These are its endings, so they must never change.
+_RELEASED_WAITS: Final = {
+    "its rows are not signed until this device has caught up with another member": Wait.PEER,
+    "some rows wait for the rest of a transaction": Wait.CHANGESET,
+    "its rows are not signed until the large values of the mesh's matching rows have arrived": Wait.CONTENT,
+    " is locked by another program": Wait.LOCK,
+}
+
+
 class Queue(IntEnum):
     """When an unsigned row is signed."""
 
@@ -114,11 +133,16 @@ class FileState(msgspec.Struct, kw_only=True):
     released_ms: int = 0
     released_mark: int = 0  # the schema cookie that `release` gave the file, by which it is recognized
     released_schema: int = 0  # a checksum of its schema at that time
-    problem: str = ""  # why the file is paused
+    problem: str = ""  # why the file is paused, for the user
+    wait: Wait | None = None  # the same as a code; None only as an earlier release stored it
     question: Question = Question.NONE
     suspects: list[tuple[str, str, str]] = []  # for that question: `table.column`, its likely parent, and the evidence
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
     local: dict[str, str] = {}  # tables that do not sync, with reasons
+
+    def __post_init__(self) -> None:
+        if self.wait is None:
+            self.wait = next((wait for text, wait in _RELEASED_WAITS.items() if self.problem.endswith(text)), Wait.NONE)
 
 
 class AdoptedFile(NamedTuple):

@@ -11,6 +11,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.merge.rows import RowState
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_checksums
+from meshnode.store.tables.withholding import Cause
 
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 
@@ -126,12 +127,12 @@ def any_withheld(tx: Tx, table_no: int) -> bool:
     return found.fetchone() is not None
 
 
-def withheld_because(tx: Tx, table_no: int, reason: str, limit: int) -> list[bytes]:
-    """Return up to `limit` keys of rows whose withholding reason starts with `reason`."""
+def withheld_because(tx: Tx, table_no: int, cause: Cause, limit: int) -> list[bytes]:
+    """Return up to `limit` keys of rows that are withheld for this cause."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows INDEXED BY meshnode_rows_withheld WHERE table_no = ? AND reason IS NOT NULL"
-        " AND substr(reason, 1, ?) = ? LIMIT ?",
-        (table_no, len(reason), reason, limit),
+        " AND 1 IN (instr(reason, ?), instr(reason, ?)) LIMIT ?",
+        (table_no, *cause.prefixes, limit),
     )
     return [key for (key,) in found]
 

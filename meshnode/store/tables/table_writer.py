@@ -21,11 +21,11 @@ from meshnode.merge.rows import RowFold
 from meshnode.model.blobs import LargeValue
 from meshnode.model.event import Cell
 from meshnode.store.blobs import large_values
-from meshnode.store.blobs.waiting_rows import NO_CONTENT
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
+from meshnode.store.tables.withholding import Cause
 
 Parameters: TypeAlias = tuple[Any, ...]
 Barred: TypeAlias = Mapping[tuple[int, bytes | None], int]
@@ -36,7 +36,6 @@ _ROW_LEVEL: Final = frozenset({1, 18, 19, 20, 23, 25})  # ERROR, TOOBIG, CONSTRA
 _ROW_CLASSES: Final = frozenset({"IntegrityError", "DataError"})
 _DATABASE_WORDS: Final = ("locked", "disk", "full", "unable to open", "readonly", "interrupted", "malformed", "memory")
 REASON_CHARACTERS: Final = 300
-UNTRIED: Final = "not tried yet: other rows of the table rolled back the whole batch"
 _ROLLED_BACK: Final = "a trigger rolled back the whole batch"
 
 
@@ -120,7 +119,7 @@ class TableWriter:
         row, table = (self._barred.get((self._table.no, which), 0) for which in (write.row, None))
         if not row and not table:
             return False
-        write.reason = _ROLLED_BACK if row else UNTRIED
+        write.reason = _ROLLED_BACK if row else Cause.UNTRIED.value
         if row < 2 and table < 2:
             self._remove_withheld(write)
         elif self._row_exists(write):
@@ -246,7 +245,7 @@ class TableWriter:
             if LargeValue in map(type, values):
                 values = tuple(large_values.load(self._tx, each) for each in values)
                 if LargeValue in map(type, values):
-                    write.reason = NO_CONTENT
+                    write.reason = Cause.NO_CONTENT.value
                     continue
             try:
                 with self._tx.savepoint():

@@ -7,11 +7,12 @@ from support.working_copies import Killed, adopted, agreed, devices, sync
 
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.features.adoption.sync import batches
-from meshnode.features.adoption.working_copy import AWAITS_CHANGESET
+from meshnode.features.adoption.working_copy import WAIT_TEXTS
 from meshnode.model.changeset import ChangesetClock, mark_of, without_mark
 from meshnode.model.hlc import Hlc, observe, tick
 from meshnode.store.delivery import peer_watermarks
 from meshnode.store.delivery.peer_watermarks import PeerWatermarkRow
+from meshnode.store.tables.adopted_files import Wait
 from meshnode.wire.stream_state import PeerWatermark
 
 TABLE = "CREATE TABLE t (id TEXT PRIMARY KEY, v)"
@@ -40,7 +41,7 @@ def test_a_changeset_is_shown_whole_in_any_order_and_delays_only_what_shares_its
     sharing = commit(a, "UPDATE t SET v = 1 WHERE id = 'c'; INSERT INTO t VALUES ('d', 0)")
     unrelated = commit(a, "INSERT INTO t VALUES ('e', 0), ('f', 0)")
     assert deliver(b, [first[2], first[0], *sharing, *unrelated]) == "ef"
-    assert b.settle() == AWAITS_CHANGESET
+    assert b.settle() == WAIT_TEXTS[Wait.CHANGESET]
     b.restart()
     b.bench.deliver([first[0], first[1]])
     while b.query(IDS) == [("ef",)]:
@@ -61,7 +62,7 @@ def test_events_that_will_never_arrive_do_not_delay_a_changeset(reporter, newest
     events = commit(a, "INSERT INTO t VALUES ('a', 0); INSERT INTO unsent VALUES ('a')")[:1]
     events += commit(a, "UPDATE t SET v = 1")[:newest]
     b.bench.deliver(events, peer=1)
-    assert (b.settle(), b.query(IDS)) == (AWAITS_CHANGESET, [(None,)])
+    assert (b.settle(), b.query(IDS)) == (WAIT_TEXTS[Wait.CHANGESET], [(None,)])
 
     def report(context, tx):
         peer, author = (context.sites.number(tx, each.bench.key.site) for each in (mesh[reporter - 1], a))

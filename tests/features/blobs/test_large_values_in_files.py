@@ -6,10 +6,10 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 
 from meshnode.errors import UsageError
 from meshnode.features.adoption.migrations.created_tables import TableWaits
-from meshnode.features.adoption.preparation import AWAITS_CONTENT
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.batches import next_batch
-from meshnode.store.tables.adopted_files import Existing
+from meshnode.features.adoption.working_copy import WAIT_TEXTS
+from meshnode.store.tables.adopted_files import Existing, Wait
 
 SCHEMA = "CREATE TABLE t(id TEXT PRIMARY KEY, name, data); CREATE TABLE log(id TEXT PRIMARY KEY)"
 
@@ -101,7 +101,7 @@ def test_an_older_copy_does_not_replace_a_row_whose_content_is_on_its_way(tmp_pa
     schema = f"CREATE TABLE t(id {key} PRIMARY KEY, name, data)"
     theirs, ours = ["INSERT INTO t VALUES(1, 'new', ?)"], ["INSERT INTO t VALUES(1, 'old', 'small')"]
     a, b = newcomer(tmp_path, schema, theirs, ours, existing=Existing.COPY)
-    assert (b.signed(), b.settle()) == ([], AWAITS_CONTENT)
+    assert (b.signed(), b.settle()) == ([], WAIT_TEXTS[Wait.CONTENT])
     supply(b.bench.engine, data(1))
     assert agreed((a, b), "SELECT name, data FROM t") == [("new", data(1))]
 

@@ -98,7 +98,7 @@ def test_the_other_side_of_a_conflict_in_a_file_is_kept_and_downloaded(tmp_path)
     a.receive(b)
     a.do("UPDATE t SET file = 'later'")
     a.settle()
-    a.transact(lambda _, tx: content.set_problem(tx, [blob_of(file)], "its author is away"))
+    a.transact(lambda _, tx: content.set_problem(tx, [blob_of(file)], content.Problem.UNAVAILABLE))
     compact(a.bench)
     assert [each.blob for each in a.bench.read(needed_blobs)] == [blob_of(file)]
 

@@ -16,6 +16,7 @@ from meshnode.store.delivery import peer_watermarks
 from meshnode.store.log import watermarks
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.withholding import Cause
 
 BATCH_ROWS: Final = 2048  # the application cannot write during a checkout, so only a changeset may make one longer
 BATCH_BYTES: Final = 32 * MIB  # the same limit for large values, which a checkout holds in memory
@@ -43,7 +44,7 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     without_content = {
         (table_no, key)
         for table_no in (workspace.tables if has_blobs else ())
-        for key in row_states.withheld_because(tx, table_no, waiting_rows.NO_CONTENT, -1)
+        for key in row_states.withheld_because(tx, table_no, Cause.NO_CONTENT, -1)
     }
     rows: dict[RowId, None] = {}
     more, waits, without_table = False, ContentWaits(workspace, tables), set[RowId]()

@@ -8,16 +8,16 @@ from __future__ import annotations
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.sync.contest import dropped_columns, is_derived
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.store.blobs import waiting_rows
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import waiting_events
+from meshnode.store.tables.withholding import Cause, cause_of
 
 
 def is_unreadable(workspace: Workspace, row: RowId) -> bool:
     """Return whether the store has no version of a live row to compare with, because it lacks some of the content."""
     found = row_states.load(workspace.tx, row[0], [row[1]]).get(row[1])
-    return found is not None and found[1] == waiting_rows.NO_CONTENT
+    return found is not None and cause_of(found[1]) is Cause.NO_CONTENT
 
 
 def contested_columns(workspace: Workspace, row: RowId, base: BaseRow, unsigned: Unsigned) -> list[str]:
