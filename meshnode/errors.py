@@ -86,6 +86,10 @@ class LockedError(IdentityError):
 class MembershipError(UsageError):
     """The signing device or key lacks permission: it is retired, a reader, not an authority, or junior (profile §9)."""
 
+    def __init__(self, message: str, *, cascades: bool = False) -> None:
+        super().__init__(message)
+        self.cascades = cascades  # a retirement was refused only because it would remove other devices too
+
 
 class InviteError(MeshError):
     """An invite is mistyped, damaged or expired."""
@@ -93,6 +97,10 @@ class InviteError(MeshError):
 
 class PairingError(MeshError):
     """Pairing ended without the device becoming a member."""
+
+    def __init__(self, message: str, refusal: CloseCode | None = None) -> None:
+        super().__init__(message)
+        self.refusal = refusal  # the code with which the inviter refused
 
 
 class UnansweredError(PairingError):
@@ -152,16 +160,23 @@ class ProtocolError(MeshError):
 class TransportError(MeshError):
     """A connection failed or was lost.
 
-    `code` is the close code and `site` is the peer, if known. `ours` is True if this side closed the connection.
+    `code` and `reason` are those of the close, and `site` is the peer, if known. `ours` is True if this side closed it.
     """
 
     def __init__(
-        self, message: str, code: CloseCode | None = None, site: bytes | None = None, *, ours: bool = False
+        self,
+        message: str,
+        code: CloseCode | None = None,
+        site: bytes | None = None,
+        *,
+        ours: bool = False,
+        reason: str = "",
     ) -> None:
         super().__init__(message)
         self.code = code
         self.site = site
         self.ours = ours
+        self.reason = reason
 
 
 class StoreError(MeshError):

@@ -19,7 +19,6 @@ NO_MEMBER_HERE: Final = (
     "this device is no longer a member of the mesh because the device that admitted it was retired, so its "
     "writes are ignored; run `meshnode vouch SITE` on an authority to readmit it"
 )
-CASCADE_HINT: Final = "pass --and-whom-it-let-in to remove them too"
 """Ends the error for a retirement that would remove other devices. The dashboard matches on it to offer the option."""
 READER_HERE: Final = "this device is a reader of the mesh: it receives changes but cannot write"
 

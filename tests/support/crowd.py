@@ -11,7 +11,6 @@ from meshnode.api.views.common import PeerView
 from meshnode.api.views.members import MemberView, RecordView
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, OpenInviteView
 from meshnode.errors import MembershipError
-from meshnode.model.authorization import CASCADE_HINT
 from meshnode.runtime.storage import wall_ms
 from support.dashboard import MeshInMemory, peer
 from support.memory_node import SITE
@@ -72,7 +71,7 @@ class Crowd(MeshInMemory):
         passphrase: str | None = None,
     ) -> RecordView:
         if self.company and alone:
-            raise MembershipError(f"nothing was signed: with it {', '.join(self.company)} would be out; {CASCADE_HINT}")
+            raise MembershipError(f"nothing was signed: with it {', '.join(self.company)} would be out", cascades=True)
         view = self._sign("retirement", subject)
         self.members_now = [
             msgspec.structs.replace(each, retired=True, retired_by="desk", seniority=None)

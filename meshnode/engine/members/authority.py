@@ -10,7 +10,6 @@ from meshnode.engine.members.membership import add_records, stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
 from meshnode.model.authorization import (
-    CASCADE_HINT,
     RETIRED_HERE,
     RecordBody,
     cannot_issue_reason,
@@ -170,7 +169,8 @@ def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
         raise MembershipError(
             f"retiring this device would also remove {who}{more} and revert their writes on every device, because "
             "only this device vouched for them, after the cutoff. To keep one, run `meshnode vouch SITE` on another "
-            f"authority or with --recovery FILE; {CASCADE_HINT}"
+            "authority or with --recovery FILE; pass --and-whom-it-let-in to remove them too",
+            cascades=True,
         )
 
 

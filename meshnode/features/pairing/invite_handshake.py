@@ -228,6 +228,6 @@ def _unfinished(error: LinkClosedError, on_asked: Callable[[], None]) -> Pairing
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == DECLINED:
         return PairingError(DECLINED_MESSAGE)
     if error.code is not None and error.code in REFUSED:
-        return PairingError(REFUSED[error.code])
+        return PairingError(REFUSED[error.code], error.code)
     lost = f"the connection to the inviter was lost ({error}): try again with the same invite"
     return UnansweredError(lost, asked=False) if error.code in _LOST else PairingError(lost)

@@ -13,7 +13,7 @@ from meshnode.api.views.pairing import JoinView
 from meshnode.errors import CloseCode, PairingError, UnansweredError, UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.features.pairing.invite_handshake import run_joiner
-from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, REFUSED, Joined
+from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, Joined
 from meshnode.features.pairing.inviter_search import InviterSearch
 from meshnode.features.pairing.proofs import PairingParties
 from meshnode.home.config import Config, require_enabled
@@ -31,8 +31,6 @@ AGAIN_S = 0.5  # delay before retrying an undecided handshake
 
 ProgressCallback = Callable[[str], None]
 """Receives progress messages for the user during pairing."""
-
-_NO_SUCH_INVITE = REFUSED[CloseCode.NOT_AUTHENTICATED]
 
 
 async def join(
@@ -111,7 +109,7 @@ async def pair(
                     undecided = "the invite expired before the inviter approved this device: ask for a new one"
                     deadline = clock() + max(0.0, (invite.expires_ms - wall_ms()) / 1000)
             except PairingError as error:
-                if asked.called and str(error) == _NO_SUCH_INVITE:
+                if asked.called and error.refusal is CloseCode.NOT_AUTHENTICATED:
                     raise PairingError(DECLINED_MESSAGE) from error
                 raise
             await asyncio.sleep(AGAIN_S)

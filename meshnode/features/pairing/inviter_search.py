@@ -103,8 +103,8 @@ class InviterSearch:
                 address, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
             )
         except TransportError as error:
-            if error.code in REFUSED and "another site" not in str(error):
-                raise PairingError(REFUSED[error.code]) from error  # a retry would not change the inviter's refusal
+            if error.code in REFUSED and error.site in (None, self._invite.site):  # a retry would not change a refusal
+                raise PairingError(REFUSED[error.code], error.code) from error
             self._failures[address] = str(error)
             return None
 

@@ -170,7 +170,7 @@ async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: byt
                 address.host, address.port, alpn=ALPN_NEARBY, expect_site=expected, timeout=each_s
             )
         except TransportError as error:
-            if BUSY in str(error):
+            if error.reason == BUSY:
                 raise PairingError("the other device is busy pairing with another one: try again") from error
             failures.append(str(error))
     tried = "; ".join(failures) or "nothing"

@@ -66,6 +66,7 @@ class Discovery:
         own: tuple[bytes, bytes] | None = None,
     ) -> None:
         self._working, self._problem = False, STARTING
+        self._is_isolated = False  # no network is up, or this node does not receive its own announcement
         self._awaited_tool = ""  # the system command being awaited
         self._service = service
         self._on_sighting, self._on_gone, self._on_notice = on_sighting, on_gone, on_notice
@@ -160,7 +161,7 @@ class Discovery:
         """Why other machines cannot be discovered, or an empty string if they can."""
         state = self.state
         beyond = self._paths is not None and self._paths.beyond
-        lost = not state.working or not beyond or self._problem.startswith((NO_NETWORK, _NOT_RECEIVED))
+        lost = not state.working or not beyond or self._is_isolated
         return state.reason or ONLY_LOOPBACK if lost else ""
 
     def sightings(self) -> list[DiscoveredSite]:
@@ -250,7 +251,7 @@ class Discovery:
                 swept = clock()
                 self._sweep(responder)
             if self._service is not None and clock() - listening >= self._timing.heard_s:
-                self._set_state(True, self._limits(responder, paths))
+                self._report_self_check(responder, paths)
                 self._browse_wanted |= not self._received_own
 
     async def _scan_network(self) -> BlockedInterfaces:
@@ -271,13 +272,13 @@ class Discovery:
         finally:
             self._awaited_tool = ""
 
-    def _limits(self, responder: Responder, paths: Paths) -> str:
-        reach = _reach_problem(paths, self.selection)
-        if self._received_own or reach == NO_NETWORK:
-            return reach
-        return f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else UNHEARD
+    def _report_self_check(self, responder: Responder, paths: Paths) -> None:
+        if self._received_own or self.selection.unplugged:
+            self._set_state(True, _reach_problem(paths, self.selection))
+        else:
+            self._set_state(True, f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else UNHEARD, unheard=True)
 
-    def _set_state(self, working: bool, reason: str) -> None:
+    def _set_state(self, working: bool, reason: str, *, unheard: bool = False) -> None:
         """Update the state, reporting each problem once when it starts and once when it clears.
 
         Being limited to loopback by the Wi-Fi policy is not a problem.
@@ -285,6 +286,7 @@ class Discovery:
         if reason == ONLY_LOOPBACK and self._blocked.reasons:
             reason = ""
         previous, self._working, self._problem = self._problem, working, reason
+        self._is_isolated = unheard or bool(self.selection.unplugged)
         if reason and reason != previous:
             self._on_notice(DISCOVERY_NOTICE, None, reason)
         elif previous and not reason:

@@ -167,6 +167,7 @@ class Authenticator:
                     ending.code,
                     link.site if link else None,
                     ours=ending.local,
+                    reason=ending.reason,
                 )
             )
         if link is None:

@@ -13,7 +13,6 @@ from meshnode.control.web.display.texts import shown
 from meshnode.control.web.page_context import Action, Form, Web, action_response, is_htmx_request
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import INVITE_TTL_MS
-from meshnode.model.authorization import CASCADE_HINT
 
 TTLS: Final = (("15", "15 minutes"), ("60", "1 hour"), ("1440", "1 day"))  # minutes; the first is the default
 _MINUTE_MS: Final = 60_000
@@ -88,7 +87,7 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
     try:
         record = await web.operations.retire(site, alone=not company)
     except MembershipError as error:
-        if company or not str(error).endswith(CASCADE_HINT):
+        if company or not error.cascades:
             raise
         template = "fragments/retire-cascade.html" if is_htmx_request(request) else "retire-cascade.html"
         context = {"text": str(error), "kind": "bad", "site": site, "back": _back(form)}
