@@ -32,6 +32,7 @@ from meshnode.model.formatting import pluralize
 from meshnode.model.policy import TableClass
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files
@@ -101,6 +102,7 @@ def check_adoptable(path: Path) -> None:
     if not (os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)):
         raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
     with app_file.open_file(path, _BUSY_S) as db:
+        allow_schema_edits(sqlite3, db)
         if app_file.is_damaged(db):
             raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from meshnode.codec import cbor
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move, undeclared_references
-from meshnode.features.adoption.file import app_file, id_blocks, ledgers, schema, setup, writer
+from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
@@ -277,7 +277,7 @@ class Preparation:
                 id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
             if stamp is not None:
                 app_file.write_stamp(db, stamp)
-            failed = writer.limit_triggers(db, tables)
+            failed = checkout_schema.load(db, tables)
         self._raised = True
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meshnode.errors import RegistrationError, UsageError
-from meshnode.features.adoption.file import app_file, ledgers, nearby_files, schema
+from meshnode.features.adoption.file import app_file, ledgers, nearby_files, newer_sqlite, schema
 from meshnode.features.adoption.file.missing_parents import MissingParent, missing_parents
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.questions import flags
@@ -40,6 +40,7 @@ def choose(
     local.update(reasons)
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
         raise RegistrationError("nothing was adopted; " + "; ".join(refused))
+    newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))
     lacking = missing_parents(db, [table.name for table in tables], local, options.references)
     unable = {name: why for name, why in local.items() if why != schema.NOT_CHOSEN and name not in left_out}
     # Refusing would not stop a table that syncs already.

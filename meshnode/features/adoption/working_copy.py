@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.adoption import undeclared_references
-from meshnode.features.adoption.file import app_file, id_blocks, local_children, setup, writer
+from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.migrations import follow_up
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
@@ -244,7 +244,7 @@ class WorkingCopy:
         assert session.state.planned is not None
         tables = [table.app for table in session.tables]
         if plan.edits:
-            writer.limit_triggers(db, tables)
+            checkout_schema.load(db, tables)
         with local_children.following_parents(db, plan.edits, tables, session.options.references) as unlinked:
             rejected = writer.write_edits(db, plan.edits)
         if rejected:

@@ -10,6 +10,7 @@ from typing import Final
 from meshnode.errors import BusyError, MeshError, NotFoundError
 from meshnode.features.adoption import file_conflicts, status
 from meshnode.features.adoption.file import app_file, schema
+from meshnode.features.adoption.file.newer_sqlite import NewerSqliteError
 from meshnode.features.adoption.file.tables import AppTable, differing
 from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import BaseRow
@@ -66,13 +67,13 @@ def stored_fault(tx: Tx) -> str:
 
 
 def file_damage(path: Path) -> str:
-    """Return the first structural fault of an adopted file. A missing or locked file has none."""
+    """Return the first structural fault of an adopted file. A missing, locked or too new file has none."""
     findings = Findings()
     try:
         with app_file.open_file(path) as db, app_file.transaction(db):
             db.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
             check_file(Tx(db, no_fault), sqlite3, findings)
-    except (BusyError, NotFoundError):
+    except (BusyError, NotFoundError, NewerSqliteError):
         return ""
     except MeshError as error:
         return str(error.__cause__) if getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF in _DAMAGED else ""

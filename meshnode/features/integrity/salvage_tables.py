@@ -28,6 +28,7 @@ class TableCopier:
         tx.execute("PRAGMA ignore_check_constraints = ON")
         for table in self._objects("table"):
             if not table.root:
+                tx.allow_schema_edits(self._sqlite)
                 _declare_virtual(tx, table)
             elif error := self._create(tx, table):
                 raise StoreError(

@@ -27,6 +27,7 @@ MEMORY_COPY_BYTES: Final = 256 * MIB
 _SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
 _DEFERRED_CHECKPOINT_PAGES: Final = 16_000
+_DBCONFIG_DEFENSIVE: Final = 1010
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
 
 _Inode = tuple[int, int]
@@ -107,6 +108,25 @@ def version_problem(version: tuple[int, ...]) -> str:
     """Return why a version of SQLite cannot be used, or an empty string."""
     found, needed = (".".join(map(str, each)) for each in (version, _OLDEST_SQLITE))
     return f"this Python has SQLite {found}, and meshnode needs {needed} or later" if version < _OLDEST_SQLITE else ""
+
+
+def allow_schema_edits(sqlite: ModuleType, connection: Any) -> None:
+    """Take a connection out of defensive mode, in which `writable_schema` fails and `schema_version` cannot be set.
+
+    The system library of macOS starts in that mode. Raises StoreError if this Python cannot leave it.
+    """
+    if hasattr(connection, "setconfig"):
+        connection.setconfig(_DBCONFIG_DEFENSIVE, False)
+        return
+    with closing(sqlite.connect(":memory:")) as probe:
+        probe.execute("PRAGMA writable_schema = ON")
+        try:
+            probe.execute("DELETE FROM sqlite_master")
+        except sqlite.OperationalError as error:
+            raise StoreError(
+                "this Python's SQLite runs in defensive mode, which forbids the schema changes that meshnode needs: "
+                "use Python 3.12 or later, or a build with its own SQLite, such as one from python.org or uv"
+            ) from error
 
 
 def flush_fully(connection: Any) -> Any:

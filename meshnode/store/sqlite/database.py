@@ -12,7 +12,14 @@ from typing import Any, Protocol
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.store.sqlite import wal_size
-from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error, vacuum_on_disk
+from meshnode.store.sqlite.connection import (
+    allow_schema_edits,
+    connect,
+    copy_pages,
+    rekey,
+    unreadable_error,
+    vacuum_on_disk,
+)
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
@@ -93,6 +100,10 @@ class Tx:
                 self._connection.create_function(name, -1, function)
             for name, compare in collations.items():
                 self._connection.create_collation(name, compare)
+
+    def allow_schema_edits(self, sqlite: ModuleType) -> None:
+        """Let `writable_schema` take effect. Raises StoreError if the connection cannot leave defensive mode."""
+        allow_schema_edits(sqlite, self._connection)
 
     @contextmanager
     def interrupting(self, should_stop: Callable[[], bool]) -> Iterator[None]:

@@ -10,7 +10,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from meshnode.features.adoption import file_conflicts, resolution
-from meshnode.features.adoption.file import writer
+from meshnode.features.adoption.file import checkout_schema, writer
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.sync import base_rows, checkout, signing
@@ -99,12 +99,10 @@ def versions_not_checked() -> Patch:
 def local_triggers_skipped() -> Patch:
     """A checkout runs none of the application's triggers."""
 
-    def limit(original, db, tables):
-        failed = original(db, tables)
-        db.execute("DROP TRIGGER IF EXISTS temp.added")
-        return failed
+    def load(original, db, definitions, triggers):
+        original(db, definitions, [each for each in triggers if each.name != "added"])
 
-    return _around(writer, "limit_triggers", limit)
+    return _around(checkout_schema, "_load", load)
 
 
 def attachments_not_announced() -> Patch:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import sqlite3
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from meshnode.errors import BusyError, NotFoundError, StoreError
+from meshnode.features.adoption.file import newer_sqlite
 from meshnode.features.adoption.file.tables import AppTable, Values
-from meshnode.store.sqlite.connection import defer_checkpoints, flush_fully
+from meshnode.store.sqlite.connection import allow_schema_edits, defer_checkpoints, flush_fully
 from meshnode.store.sqlite.database import UnreadableText, read_text
 from meshnode.store.tables.adopted_files import Position
 from meshnode.store.tables.definition import quote
@@ -73,6 +75,8 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
             raise BusyError(f"the database {path} is locked by another program") from error
+        if newer_sqlite.is_unknown_format(error):
+            raise newer_sqlite.NewerSqliteError(path, error) from error
         raise StoreError(f"the database {path} cannot be used: {error}") from error
 
 
@@ -80,6 +84,7 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
 def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None]:
     """Hold a snapshot, or with `write` the application's write lock. A write is on disk when the block ends."""
     if write:
+        allow_schema_edits(sqlite3, db)
         db.execute("PRAGMA synchronous = FULL")
         db.execute("PRAGMA secure_delete = ON")
     db.execute("BEGIN IMMEDIATE" if write else "BEGIN")
@@ -92,8 +97,9 @@ def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None
 
 
 def read_catalog(db: sqlite3.Connection) -> dict[tuple[str, Any], Any]:
-    """Return the SQL of every schema object, by type and name."""
-    return {(kind, name): sql for kind, name, sql in db.execute("SELECT type, name, sql FROM main.sqlite_master")}
+    """Return the SQL of every schema object, by type and name. Triggers come oldest first, and their order counts."""
+    found = db.execute("SELECT type, name, sql FROM main.sqlite_master ORDER BY (type = 'trigger') * rowid, name")
+    return OrderedDict(((kind, name), sql) for kind, name, sql in found)
 
 
 def schema_version(db: sqlite3.Connection) -> int:
@@ -114,8 +120,8 @@ def wait_until_quiet(db: sqlite3.Connection, pause: Callable[[float], None], qui
 
 
 def needs_application_code(error: sqlite3.OperationalError) -> bool:
-    """Return whether a statement failed for lack of a function, collation or module that the application provides."""
-    return str(error).startswith("no such")
+    """Return whether a statement failed for lack of a function, collation or module that the application has."""
+    return str(error).startswith(("no such", "wrong number of arguments"))
 
 
 def is_damaged(db: sqlite3.Connection) -> bool:

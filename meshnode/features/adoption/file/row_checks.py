@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 
+from meshnode.features.adoption.file import newer_sqlite
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.definition import Column, quote
@@ -51,7 +52,7 @@ class RowChecks:
             except sqlite3.IntegrityError as error:
                 return str(error)
             except sqlite3.OperationalError:
-                pass  # a check that needs the application's code never hides a row
+                pass  # a check that needs the application's code or a newer SQLite never hides a row
         return ""
 
     def claims(self, row: Mapping[str, Any]) -> list[bytes]:
@@ -100,6 +101,8 @@ class RowChecks:
     def _scratch(self) -> sqlite3.Connection:
         db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         db.text_factory = read_text
+        for name in newer_sqlite.misread_functions(db, self._table.sql):
+            db.create_function(name, -1, _unavailable, deterministic=True)
         while True:
             try:
                 db.execute(self._table.sql)

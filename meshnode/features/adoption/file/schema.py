@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from meshnode.errors import RegistrationError
-from meshnode.features.adoption.file import sql_text
+from meshnode.features.adoption.file import newer_sqlite, sql_text
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Reference, Unique
@@ -103,6 +103,8 @@ def _describe(db: sqlite3.Connection, name: str) -> AppTable:
     _check_names(table)
     _check_writable(db, table)
     if derived and (missing := generated.intersection(map(fold, RowChecks(table).missing_code))):
+        if needed := newer_sqlite.needed_for(min(missing)):
+            raise RegistrationError(f"the function {min(missing)} of a generated column needs {needed}")
         raise RegistrationError(f"a generated column needs the application's own function {min(missing)}")
     return table
 
@@ -164,7 +166,8 @@ def _check_writable(db: sqlite3.Connection, table: AppTable) -> None:
             for (collation,) in db.execute("SELECT coll FROM pragma_index_xinfo(?, 'main')", (name,)).fetchall():
                 db.execute(f"EXPLAIN SELECT '' = '' COLLATE {quote(collation)}")
     except sqlite3.OperationalError as error:
-        raise RegistrationError(f"one of its indexes needs the application's own code ({error})") from error
+        needed = newer_sqlite.needed_for(str(error).rpartition(" ")[2]) or "the application's own code"
+        raise RegistrationError(f"one of its indexes needs {needed} ({error})") from error
 
 
 def _references(

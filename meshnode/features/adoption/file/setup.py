@@ -2,6 +2,9 @@
 
 A trigger records only the table, the key and the time, in the same transaction as the write. It names no other column,
 or DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every program that opens the file parses it.
+
+SQLite runs a table's newest trigger first, and RAISE(IGNORE) or a failure with FAIL skips the remaining ones although
+the row stays written. So the capture triggers are created again whenever the application has added a trigger.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import sqlite3
 import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import dropwhile
 from typing import Any, Final
 
 from meshnode.errors import BusyError, StoreError
@@ -24,6 +28,7 @@ from meshnode.features.adoption.file.app_file import (
     schema_version,
 )
 from meshnode.features.adoption.file.tables import AppTable, table_number
+from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
@@ -56,8 +61,14 @@ def check_names_free(catalog: Catalog) -> None:
 
 
 def is_watched(catalog: Catalog, table: AppTable) -> bool:
-    """Return whether all of a table's capture triggers are installed and unmodified."""
-    return all(catalog.get(("trigger", name)) == sql for name, sql in _triggers(table).items())
+    """Return whether every write to a table has left a note: its capture triggers are intact, and cannot be skipped."""
+    if not _has_triggers(catalog, table):
+        return False
+    earlier = _running_earlier(catalog, table)
+    # FAIL ends the whole statement, from however deep in the triggers and constraints that follow from it.
+    definitions = (sql for sql in catalog.values() if earlier and isinstance(sql, str) and "FAIL" in sql.upper())
+    can_fail = any(sql_text.has_keyword(sql, "FAIL") for sql in definitions)
+    return not (can_fail or any("IGNORE" in sql_text.raises(sql) for sql in earlier))
 
 
 def has_triggers_of(catalog: Catalog, former_name: str, table: AppTable) -> bool:
@@ -68,10 +79,10 @@ def has_triggers_of(catalog: Catalog, former_name: str, table: AppTable) -> bool
 
 def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> bool:
     """Return whether `install` would change nothing."""
-    triggers = {name: sql for (_, name), sql in catalog.items() if is_capture_trigger(name)}
     return (
         all(("table", name) in catalog for name in _OWN_TABLES)
-        and triggers == {name: sql for table in tables for name, sql in _triggers(table).items()}
+        and {name for _, name in catalog if is_capture_trigger(name)} == _current_triggers(catalog, tables)
+        and all(_is_current(catalog, table) for table in tables)
         and not any(map(lacks_autoincrement, numbered))
     )
 
@@ -87,13 +98,14 @@ def install(
     """Capture the writes to `tables` and no others, and give `numbered` AUTOINCREMENT. Needs the write lock."""
     check_names_free(catalog)
     create_own_tables(db, max((len(table.key) for table in tables), default=1))
-    wanted = {name: sql for table in tables for name, sql in _triggers(table).items()}
-    for (_, name), sql in catalog.items():
-        if is_capture_trigger(name) and wanted.get(name) != sql:
+    current = _current_triggers(catalog, tables)
+    for _, name in catalog:
+        if is_capture_trigger(name) and name not in current:
             db.execute(f"DROP TRIGGER main.{name}")
-    for name, sql in wanted.items():
-        if catalog.get(("trigger", name)) != sql:
-            db.execute(sql)
+    for table in tables:
+        for name, sql in _triggers(table).items():
+            if name not in current:
+                db.execute(sql)
     if lacking := list(filter(lacks_autoincrement, numbered)):
         db.execute("CREATE TABLE meshnode_sequence (no INTEGER PRIMARY KEY AUTOINCREMENT)")  # creates sqlite_sequence
         db.execute("DROP TABLE meshnode_sequence")
@@ -187,6 +199,7 @@ def journal_mode(db: sqlite3.Connection) -> str:
 
 def use_wal(db: sqlite3.Connection) -> None:
     """Switch to WAL mode, in which capture does not block the application."""
+    allow_schema_edits(sqlite3, db)  # the changes that follow need it, so refuse before this one
     if journal_mode(db) != "wal" and db.execute("PRAGMA journal_mode = WAL").fetchall() != [("wal",)]:
         raise BusyError("the database cannot be switched to WAL mode: it must be on a local disk")
 
@@ -215,6 +228,28 @@ def _editing_schema(db: sqlite3.Connection) -> Iterator[None]:
 
 def _create(name: str) -> str:
     return f"CREATE TABLE {name} {_OWN_TABLES[name]}"
+
+
+def _has_triggers(catalog: Catalog, table: AppTable) -> bool:
+    return all(catalog.get(("trigger", name)) == sql for name, sql in _triggers(table).items())
+
+
+def _running_earlier(catalog: Catalog, table: AppTable) -> list[str]:
+    """Return the application's triggers that run between a write to the table and one of its capture triggers."""
+    own, name = _triggers(table), sql_text.fold(table.name)
+    newer = dropwhile(lambda key: key[1] not in own, catalog)
+    found = (catalog[key] for key in newer if not is_capture_trigger(key[1]))
+    texts = (sql if isinstance(sql, str) else bytes(sql).decode(errors="replace") for sql in found)
+    return [sql for sql in texts if (trigger := sql_text.split_trigger(sql)).is_after and trigger.table == name]
+
+
+def _is_current(catalog: Catalog, table: AppTable) -> bool:
+    return _has_triggers(catalog, table) and not _running_earlier(catalog, table)
+
+
+def _current_triggers(catalog: Catalog, tables: Sequence[AppTable]) -> set[str]:
+    """Return the names of the node's triggers that can stay. Those of one table are replaced together, in order."""
+    return {name for table in tables if _is_current(catalog, table) for name in _triggers(table)}
 
 
 def _triggers(table: AppTable) -> dict[str, str]:

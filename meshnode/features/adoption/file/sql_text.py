@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 _TOKEN: Final = re.compile(
@@ -16,6 +17,7 @@ _TOKEN: Final = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 _ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
+_CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
 
 
@@ -36,6 +38,8 @@ class Trigger(NamedTuple):
     """A trigger, split into its header and the statements of its body."""
 
     header: str  # from the trigger's name up to and including BEGIN
+    table: str  # folded
+    is_after: bool  # and not BEFORE or INSTEAD OF
     steps: list[tuple[str | None, str]]  # the folded name of the table that each writes, if any, and its SQL
 
 
@@ -47,6 +51,11 @@ def has_keyword(sql: str, keyword: str) -> bool:
 def names_in(sql: str) -> set[str]:
     """Return the folded words of an expression, which include the columns that it reads."""
     return {token.name for token in _tokens(sql)}
+
+
+def strings_in(sql: str) -> list[str]:
+    """Return the values of a statement's string literals."""
+    return [_unquoted(sql[token.start : token.end]) for token in _tokens(sql) if token.word[0] == "'"]
 
 
 def computed_names(create_table: str, keyword: str) -> set[str]:
@@ -68,6 +77,7 @@ def index_parts(create_index: str) -> tuple[list[str], str | None]:
     return [_text(create_index, term) for term in terms], _text(create_index, condition) if condition else None
 
 
+@lru_cache(maxsize=_CACHED)
 def split_trigger(create_trigger: str) -> Trigger:
     """Split a trigger as `sqlite_master` stores it, which always begins with CREATE TRIGGER."""
     tokens = _tokens(create_trigger)
@@ -75,7 +85,32 @@ def split_trigger(create_trigger: str) -> Trigger:
     begin = next(at for at, token in enumerate(tokens) if token.word == "BEGIN" and tokens[at + 1].word in first_words)
     body = tokens[begin + 1 : max(at for at, token in enumerate(tokens) if token.word == "END")]
     steps = [(_written_table(step), _text(create_trigger, step)) for step in _split(body, ";", 0)]
-    return Trigger(_text(create_trigger, tokens[2 : begin + 1]), steps)
+    on = next(at for at, token in enumerate(tokens) if token.word == "ON")
+    table = tokens[on + 3 if tokens[on + 2].word == "." else on + 1].name
+    return Trigger(_text(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
+
+
+def raises(sql: str) -> set[str]:
+    """Return the kinds of RAISE in a statement: IGNORE, FAIL, ABORT or ROLLBACK."""
+    return {kind for kind, _, _ in _raises(sql)}
+
+
+def replace_raises(sql: str, replacements: Mapping[str, str]) -> str:
+    """Return a statement with an expression in place of each RAISE of the given kinds."""
+    for kind, start, end in reversed(_raises(sql)):
+        if kind in replacements:
+            sql = sql[:start] + replacements[kind] + sql[end:]
+    return sql
+
+
+@lru_cache(maxsize=_CACHED)
+def without_on_conflict(create_table: str) -> str:
+    """Return a table's definition without its ON CONFLICT clauses, so that every constraint aborts."""
+    tokens = _tokens(create_table)
+    for at in reversed(range(len(tokens) - _CONFLICT_CLAUSE)):
+        if (tokens[at].word, tokens[at + 1].word) == ("ON", "CONFLICT"):
+            create_table = f"{create_table[: tokens[at].start]} {create_table[tokens[at + _CONFLICT_CLAUSE - 1].end :]}"
+    return create_table
 
 
 def equated_columns(
@@ -136,6 +171,16 @@ def _tokens(sql: str) -> list[_Token]:
             tokens.append(_Token(text.upper(), fold(_unquoted(text)), match.start(), match.end(), depth))
             depth += text == "("
     return tokens
+
+
+def _raises(sql: str) -> list[tuple[str, int, int]]:
+    """Return the kind, start and end of each RAISE."""
+    tokens = _tokens(sql) if "RAISE" in sql.upper() else []
+    return [
+        (tokens[at + 2].word, token.start, tokens[_closing(tokens, at + 1)].end)
+        for at, token in enumerate(tokens[:-2])
+        if (token.word, tokens[at + 1].word) == ("RAISE", "(")
+    ]
 
 
 def _unquoted(text: str) -> str:

@@ -32,7 +32,7 @@ from meshnode.store.tables.definition import Column, quote
 from meshnode.store.tables.eligibility import table_exists
 
 UNWATCHED = "unwatched"
-"""The notice kind for a table whose capture triggers were missing."""
+"""The notice kind for a table whose capture triggers were missing, or could be skipped."""
 
 
 class Scan(StrEnum):
@@ -40,7 +40,7 @@ class Scan(StrEnum):
 
     NONE = ""
     COMPARE = "compare"  # writes may have left no notes: compare the rows with their base
-    REBUILT = "rebuilt"  # the same, and the table had no triggers, so the rows that it lacks were deleted
+    REBUILT = "rebuilt"  # the same, and no trigger saw its writes, so the rows that it lacks were deleted
     MATCH = "match"  # there is no base: match the rows with the store's
 
 
@@ -215,7 +215,7 @@ def bind(
         bound.append(BoundTable(table, context.tables.number(tx, entry), entry.schema, entry.name, token))
         _register(context, tx, entry, bound[-1])
         if before is not None and table.name in unwatched:
-            sample = "the capture triggers were missing and have been restored; scanning the table for missed writes"
+            sample = "the capture triggers were missing or could be skipped; scanning the table for missed writes"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
         save(tx, bound[-1].no, file.no, _binding(table, earlier, before, unwatched=table.name in unwatched))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
