@@ -10,10 +10,12 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from itertools import count, groupby
-from typing import Any, Final, NamedTuple
+from itertools import count
+from typing import Any, Final
 
+from meshnode.features.adoption.file import foreign_keys
 from meshnode.features.adoption.file.app_file import needs_application_code
+from meshnode.features.adoption.file.foreign_keys import ForeignKey
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.writer import Edit
@@ -23,19 +25,10 @@ _PARKED: Final = -(2**52)  # the first parking value; a REAL column still tells 
 _CLEARS: Final = ("SET NULL", "SET DEFAULT")
 
 
-class _ForeignKey(NamedTuple):
-    table: str
-    columns: tuple[str, ...]  # folded, like the parent and its columns
-    parent: str
-    parent_columns: tuple[str, ...]  # empty for its primary key
-    on_delete: str
-    on_update: str
-
-
 class _Link:
     """A reference from a local table to a synced one."""
 
-    def __init__(self, db: sqlite3.Connection, key: _ForeignKey, parent: AppTable) -> None:
+    def __init__(self, db: sqlite3.Connection, key: ForeignKey, parent: AppTable) -> None:
         self.key, self.parent, self._db = key, parent, db
         names = {fold(name): name for name in parent.names}
         self.parent_columns = [names[name] for name in key.parent_columns]
@@ -142,7 +135,7 @@ def _links(db: sqlite3.Connection, synced: Sequence[AppTable], answers: Mapping[
     return [_Link(db, key, parents[key.parent]) for key in found]
 
 
-def _through(db: sqlite3.Connection, key: _ForeignKey, link: _ForeignKey) -> _ForeignKey | None:
+def _through(db: sqlite3.Connection, key: ForeignKey, link: ForeignKey) -> ForeignKey | None:
     """Return `key` as a reference to the parent of `link`, if it repeats the columns of `link`."""
     if key.parent != fold(link.table) or link.on_update in _CLEARS:
         return None
@@ -152,21 +145,13 @@ def _through(db: sqlite3.Connection, key: _ForeignKey, link: _ForeignKey) -> _Fo
         return None
     on_delete = key.on_delete if link.on_delete == key.on_delete == "CASCADE" else ""
     columns = tuple(by_target[name] for name in link.columns)
-    return _ForeignKey(key.table, columns, link.parent, link.parent_columns, on_delete, key.on_update)
+    return ForeignKey(key.table, columns, link.parent, link.parent_columns, on_delete, key.on_update)
 
 
-def _foreign_keys(db: sqlite3.Connection, answers: Mapping[str, str]) -> Iterator[_ForeignKey]:
-    rows = db.execute(
-        'SELECT name, id, "table", on_delete, on_update, "from", "to" FROM main.sqlite_master,'
-        " pragma_foreign_key_list(name, 'main') WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%'"
-        " ORDER BY name, id, seq"
-    ).fetchall()
-    for (table, _, parent, *actions), parts in groupby(rows, lambda row: tuple(row[:5])):
-        columns, targets = zip(*(row[5:] for row in parts), strict=True)
-        named = () if None in targets else targets
-        if all(isinstance(name, str) for name in (table, parent, *columns, *named)):
-            yield _ForeignKey(table, (*map(fold, columns),), fold(parent), (*map(fold, named),), *actions)
-    for name, parent in answers.items():
-        table, _, column = name.rpartition(".")
-        if parent:
-            yield _ForeignKey(table, (fold(column),), fold(parent), (), "", "")
+def _foreign_keys(db: sqlite3.Connection, answers: Mapping[str, str]) -> Iterator[ForeignKey]:
+    """Yield every foreign key of the file, with all names but that of its own table folded."""
+    sql = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%' ORDER BY name"
+    tables = (name for (name,) in db.execute(sql).fetchall() if isinstance(name, str))
+    for key in (*(key for name in tables for key in foreign_keys.declared(db, name)), *foreign_keys.answered(answers)):
+        columns, targets = tuple(map(fold, key.columns)), tuple(map(fold, key.parent_columns))
+        yield key._replace(columns=columns, parent=fold(key.parent), parent_columns=targets)

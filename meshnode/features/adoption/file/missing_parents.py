@@ -10,6 +10,7 @@ import sqlite3
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from meshnode.features.adoption.file import foreign_keys
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.undeclared import Suspects
 
@@ -35,15 +36,14 @@ def missing_parents(
     children, parents = set(tables), {fold(name): name for name in local}
     if not (children and parents):
         return []
-    sql = 'SELECT "from", "table" FROM pragma_foreign_key_list(?, \'main\') WHERE seq = 0'
-    found = [MissingParent(table, *row) for table in children for row in db.execute(sql, (table,)).fetchall()]
-    found += [MissingParent(*name.rpartition(".")[::2], parent) for name, parent in answers.items()]
+    keys = [*(key for table in children for key in foreign_keys.declared(db, table)), *foreign_keys.answered(answers)]
+    found = [MissingParent(key.table, key.columns[0], key.parent) for key in keys]
     for each in Suspects(db, answers).all:
         is_local_anyway = each.tied and all(fold(name) in parents for name in each.tied)
         parent = each.tied[0] if is_local_anyway else each.likely
         found.append(MissingParent(each.table, each.column, parent, each.evidence))
     return sorted(
-        each._replace(parent=parents[fold(str(each.parent))])
+        each._replace(parent=parents[fold(each.parent)])
         for each in found
-        if each.table in children and isinstance(each.column, str) and fold(str(each.parent)) in parents
+        if each.table in children and fold(each.parent) in parents
     )

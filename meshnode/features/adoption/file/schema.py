@@ -7,17 +7,17 @@ import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
-from itertools import groupby
-from typing import Any, Final
+from typing import Final
 
 from meshnode.errors import RegistrationError
-from meshnode.features.adoption.file import newer_sqlite, sql_text
+from meshnode.features.adoption.file import foreign_keys, newer_sqlite, sql_text
+from meshnode.features.adoption.file.foreign_keys import ForeignKey
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Reference, Unique
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.origin_keys import ORIGIN
-from meshnode.model.tokens import parent_name, token_name
+from meshnode.model.tokens import token_name
 from meshnode.store.sqlite.database import UnreadableText
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
@@ -174,27 +174,22 @@ def _references(
     db: sqlite3.Connection, table: AppTable, tables: Mapping[str, AppTable], hints: Mapping[str, str]
 ) -> tuple[Reference, ...]:
     """Return the foreign keys to synced tables. Those that SQLite itself could not check are left out."""
-    rows: list[Sequence[Any]] = db.execute(
-        'SELECT id, "table", on_delete, "from", "to" FROM pragma_foreign_key_list(?, \'main\') ORDER BY id, seq',
-        (table.name,),
-    ).fetchall()
-    rows += [
-        (name, hints[name], "", column, None) for column in table.names if hints.get(name := f"{table.name}.{column}")
-    ]
+    named = [ForeignKey(table.name, (name,), to) for name in table.names if (to := hints.get(f"{table.name}.{name}"))]
     own = {fold(name): name for name in table.names}
     found: dict[str, Reference] = {}
-    for (_, parent_text, on_delete), parts in groupby(rows, lambda row: tuple(row[:3])):
-        children, targets = zip(*((own.get(fold(row[3])), row[4]) for row in parts), strict=True)
-        parent = tables.get(fold(parent_text))
-        if parent is None or None in children:
+    for key in (*foreign_keys.declared(db, table.name), *named):
+        parent = tables.get(fold(key.parent))
+        if parent is None or not own.keys() >= set(map(fold, key.columns)):
             continue
-        by_target = dict(zip(map(fold, parent.key_names if None in targets else targets), children, strict=False))
+        children = (own[fold(name)] for name in key.columns)
+        by_target = dict(zip(map(fold, key.parent_columns or parent.key_names), children, strict=False))
         declared = {column.name: column for column in (*parent.key, *parent.columns.values())}
         for target in parent.uniques:
             if target.columns and set(map(fold, target.columns)) == by_target.keys():
                 columns = tuple(by_target[fold(name)] for name in target.columns)
                 integers = tuple(declared[name].affinity in _NUMERIC for name in target.columns)
-                found.setdefault(parent_name(columns), Reference(columns, parent.name, target, on_delete, integers))
+                reference = Reference(columns, parent.name, target, key.on_delete, integers)
+                found.setdefault(reference.cell, reference)
     return tuple(reference for cell, reference in found.items() if len(cell.encode()) <= NAME_BYTES)
 
 

@@ -24,7 +24,7 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from meshnode.features.adoption.file import ledgers, sql_text
+from meshnode.features.adoption.file import foreign_keys, ledgers, sql_text
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.sql_text import fold
@@ -290,14 +290,13 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
     indexed = {*primary, *(column for column, _ in indexes)}
     unique = [column for column, is_alone in indexes if is_alone and column in types]
     keys = primary or [*unique, *(column for column in types if fold(column) == "id" and column not in indexed)][:1]
-    declared = db.execute("SELECT \"from\" FROM pragma_foreign_key_list(?, 'main')", (name,)).fetchall()
     table = _Table(
         name=name,
         naming=TableName(name),
         types=types,
         key=keys[0] if len(keys) == 1 else None,
         is_primary=bool(primary),
-        declared={fold(str(column)) for (column,) in declared},
+        declared={fold(column) for key in foreign_keys.declared(db, name) for column in key.columns},
         indexed=indexed,
     )
     short = ", ".join(f"CASE WHEN length({quote(each)}) <= {_KEY_LENGTH} THEN {quote(each)} END" for each in types)
