@@ -246,6 +246,7 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
         schema=request.schema or before.schema,
         tables=[name for name in before.tables if name not in request.local],
         references={**before.references, **(request.references or {})},
+        ledgers=[] if is_new else before.ledgers,
         id_block=request.id_block or before.id_block,
         check_versions=before.check_versions if request.check_versions is None else request.check_versions,
     )

@@ -119,7 +119,8 @@ class Preparation:
                 state.existing = Existing.COPY
 
         session.update(job)
-        raise FileChangedError  # the mesh may have turned out to use another key form
+        self._prepared = None
+        raise FileChangedError  # the mesh may have turned out to use another key form, or another ledger
 
     def _awaits_content(self, db: sqlite3.Connection, table: BoundTable) -> bool:
         """Return whether a row of the file may match one that waits for content, and so would pass for a new one.

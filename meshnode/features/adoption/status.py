@@ -39,7 +39,7 @@ def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
         with suppress(MeshError), app_file.open_file(path) as db, app_file.transaction(db):  # reported elsewhere
             synced = set(options.tables).difference(file.state.local)
             unasked = [name for name in file.state.local if name not in options.excluded]
-            local = [name for name in unasked if not ledgers.is_tool_table(name)]
+            local = [name for name in unasked if not ledgers.is_tool_table(name, options)]
             usable = [each.name for each in schema.describe(db, local, {})[0] if each.has_nullable_key]
             if usable and options.whole and not options.nullable_keys:
                 problem = f"{path} has tables that can sync now, and do not: {', '.join(sorted(usable))}"

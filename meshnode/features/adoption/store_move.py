@@ -198,7 +198,7 @@ def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[_Key]:
 
 
 def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:
-    names = [table.text for table in tables if not ledgers.is_tool_table(table.text)]
+    names = [table.text for table in tables if not ledgers.has_tool_name(table.text)]
     journal = meta.read(tx, OLD_JOURNAL) or "wal"
     options = FileOptions(tables=names, own_numbers=names, journal_mode=journal, primary=True)
     scanning = source.execute("SELECT 1 FROM meshnode_adopted WHERE looked NOT NULL").fetchone() is not None

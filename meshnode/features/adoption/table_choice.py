@@ -31,8 +31,9 @@ def choose(
     found = schema.application_tables(db)
     names = {name for name in found if isinstance(name, str)}
     local = {repr(bytes(name)): schema.BAD_NAME for name in found if not isinstance(name, str)}
+    recognized = ledgers.with_new_ledgers(db, options)
     for name in names - {*named, *options.tables}:
-        if ledgers.is_tool_table(name):
+        if ledgers.is_tool_table(name, recognized):
             local[name] = schema.LEDGER
         elif (named and not options.whole) or name in left_out or name in options.excluded:
             local[name] = schema.NOT_CHOSEN

@@ -100,6 +100,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True):
     journal_mode: str = "wal"
     primary: bool = False  # the file shows the tables of `table add`, and serves `query` and `open_database`
     nullable_keys: bool = False  # a UNIQUE index without NOT NULL can be a key; off in files of earlier releases
+    ledgers: list[str] | None = None  # of migration tools; None in files of earlier releases, where names decide
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):

@@ -1,33 +1,62 @@
-"""Read a file's version from `user_version` and from the ledgers of migration tools."""
+"""Read a file's version from `user_version` and from the ledgers of migration tools.
+
+Both mistakes are costly. A ledger that syncs tells other devices that a migration has run there. Application data that
+passes for a ledger makes every new row a new version, for which the other devices wait. So a name only makes a table a
+candidate, and its columns or rows decide. The file's options record each ledger, and it stays one.
+
+Earlier releases went by the name alone. Their files keep that rule, because devices must agree on the version.
+"""
 
 from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
+from msgspec.structs import replace
+
 from meshnode.codec.digest import blake3_256
+from meshnode.features.adoption.file import foreign_keys
+from meshnode.features.adoption.file.naming import split_words
 from meshnode.features.adoption.file.schema import application_tables
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.model.schema_records import MAX_STEPS, STEP_BYTES, FileVersion
 from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.store.tables.definition import quote
 
-_LEDGERS: Final = frozenset(
+_OF_ONE_TOOL: Final = frozenset(
     (
         *("django_migrations", "alembic_version", "migratehistory", "_yoyo_migration", "_sqlite_migrations"),
         *("_sqlx_migrations", "__diesel_schema_migrations", "_prisma_migrations", "flyway_schema_history"),
-        *("schema_migrations", "knex_migrations", "goose_db_version", "migrations", "schema_version", "db_version"),
-        *("__drizzle_migrations", "__efmigrationshistory", "sequelizemeta"),
+        *("knex_migrations", "goose_db_version", "__drizzle_migrations", "__efmigrationshistory", "sequelizemeta"),
     )
 )
+_USUAL_NAMES: Final = _OF_ONE_TOOL | {"schema_migrations", "migrations", "schema_version", "db_version"}
 _TOOL_STATE: Final = frozenset(
     ("_yoyo_log", "_yoyo_version", "yoyo_lock", "knex_migrations_lock", "ar_internal_metadata", "room_master_table")
 )
 _LOOKS_LIKE_LEDGER: Final = re.compile(
     r"migrat|upgrade|schema.?(version|history|info|change)|^_*(db|app|data)?_?versions?$"
+)
+_ABOUT_DATABASE: Final = re.compile(r"schema|^_|^(db|database|app|sql|sqlite)_?(migrat|upgrade|version)")
+# The words in the names of a ledger's columns: those that few other tables have, ids and times, and descriptions.
+_TELLING: Final = re.compile(
+    r"migration|.*\b(batch|checksum|script|sql|up|dirty|applied|executed|installed|run on)\b.*"
+)
+_NUMBERING: Final = re.compile(
+    r".*\b(id|v|ver|version|revision|major|minor|patch|hash|file|filename|at|on|time|timestamp|tstamp|date)\b.*"
+)
+_DESCRIBING: Final = re.compile(
+    r".*\b(name|title|description|comment|key|value|number|rank|type|status|success|down|duration|class|group"
+    r"|namespace|app|module|component|migration)\b.*"
+)
+_TYPEORM: Final = {"id": "integer", "timestamp": "bigint", "name": "varchar"}
+_MIGRATION_NAME: Final = re.compile(
+    r"^(?!(19|20)\d\d(\D\D|\D?$))[vm]?\d+([\W_]|$)|\d{8}|\.(sql|py|js|ts|rb|php|go)$"
+    r"|^(init|initial|baseline|create|add|alter|drop|remove|rename|update|seed|backfill)([\W_]|(?-i:[A-Z])|$)",
+    re.IGNORECASE,
 )
 # The columns that name a migration, in order of preference. Row ids and times differ between devices.
 _NAME_COLUMNS: Final = (
@@ -37,11 +66,17 @@ _NAME_COLUMNS: Final = (
     *((name,) for name in ("name", "migration", "revision", "hash", "filename", "script", "v", "value")),
 )
 _LABEL_CHARS: Final = 100
+_SAMPLE_ROWS: Final = 64
 
 
-def is_tool_table(name: str) -> bool:
+def has_tool_name(name: str) -> bool:
+    """Return whether migration tools give this name to a table of theirs."""
+    return fold(name) in _USUAL_NAMES or fold(name) in _TOOL_STATE
+
+
+def is_tool_table(name: str, options: FileOptions) -> bool:
     """Return whether a migration tool records in this table what it did to this one file."""
-    return fold(name) in _LEDGERS or fold(name) in _TOOL_STATE
+    return has_tool_name(name) if options.ledgers is None else name in options.ledgers or fold(name) in _TOOL_STATE
 
 
 def is_scratch(name: str) -> bool:
@@ -49,17 +84,31 @@ def is_scratch(name: str) -> bool:
     return name.startswith(("new__", "_alembic_tmp_", "_knex_temp_"))
 
 
+def with_new_ledgers(
+    db: sqlite3.Connection, options: FileOptions, steps: Collection[bytes] = (), unmatched: Collection[str] = ()
+) -> FileOptions:
+    """Return the options with every ledger that the file has now.
+
+    `steps` are those of the members' versions. They show what an earlier release counts as a ledger, which overrules
+    the choice of a table that has not synced yet. `unmatched` has those tables.
+    """
+    if options.ledgers is None:
+        return options
+    found = [
+        name
+        for name in _candidates(db, options)
+        if name not in options.ledgers and (name not in options.tables or name in unmatched)
+        if (name not in options.tables and _is_ledger(db, name)) or _has_steps(db, name, steps)
+    ]
+    tables = [name for name in options.tables if name not in found]
+    return replace(options, ledgers=[*options.ledgers, *found], tables=tables)
+
+
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
-    """Return a query for the migration names of each ledger: a known tool's, or an excluded table named like one."""
-    queries = []
-    for table in (each for each in application_tables(db) if isinstance(each, str) and each not in options.tables):
-        if fold(table) in _LEDGERS or (table in options.excluded and _LOOKS_LIKE_LEDGER.search(fold(table))):
-            found = db.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))
-            columns = [fold(name) for (name,) in found if isinstance(name, str)]
-            fallback = columns if len(columns) == 1 else ()
-            if names := next((each for each in _NAME_COLUMNS if set(each) <= set(columns)), fallback):
-                queries.append(f"SELECT {', '.join(map(quote, names))} FROM main.{quote(table)}")  # noqa: S608
-    return queries
+    """Return a query for the migration names of each ledger."""
+    local = (name for name in _candidates(db, options) if name not in options.tables)
+    queries = (_query(db, name) for name in local if options.ledgers is None or name in options.ledgers)
+    return [query for query in queries if query]
 
 
 def read_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
@@ -68,9 +117,66 @@ def read_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
     return _version(number, tuple(row for query in queries for row in db.execute(query)))
 
 
+def _candidates(db: sqlite3.Connection, options: FileOptions) -> list[str]:
+    """Return the tables that have a tool's name for its ledger, or were left out and are named like one."""
+    return [
+        name
+        for name in application_tables(db)
+        if isinstance(name, str)
+        if fold(name) in _USUAL_NAMES or (name in options.excluded and _LOOKS_LIKE_LEDGER.search(fold(name)))
+    ]
+
+
+def _is_ledger(db: sqlite3.Connection, table: str) -> bool:
+    """Return whether a candidate's columns or rows bear out its name."""
+    if fold(table) in _OF_ONE_TOOL:
+        return bool(_query(db, table))
+    types = _column_types(db, table)
+    words = {name: " ".join(split_words(name)) for name in types}
+    telling = [name for name in types if _TELLING.fullmatch(words[name])]
+    others = [name for name in types if name not in telling and not _NUMBERING.fullmatch(words[name])]
+    foreign = [name for name in others if not _DESCRIBING.fullmatch(words[name])]
+    if foreign_keys.declared(db, table) or (len(foreign) > 1 and 2 * len(foreign) >= len(types)):
+        return False
+    if telling or not others or types == _TYPEORM or _ABOUT_DATABASE.search(fold(table)):
+        return True
+    return any(_names_migrations(db, table, name) for name in others)
+
+
+def _names_migrations(db: sqlite3.Connection, table: str, column: str) -> bool:
+    """Return whether most of a column's values are like `0001_initial` or `add_users.sql`."""
+    sql = f"SELECT {quote(column)} FROM main.{quote(table)} NOT INDEXED LIMIT {_SAMPLE_ROWS}"  # noqa: S608
+    values = [value for (value,) in db.execute(sql)]
+    return 2 * sum(isinstance(each, str) and bool(_MIGRATION_NAME.search(each)) for each in values) > len(values)
+
+
+def _has_steps(db: sqlite3.Connection, table: str, steps: Collection[bytes]) -> bool:
+    query = _query(db, table) if steps else ""
+    return bool(query) and any(_step(row) in steps for row in db.execute(query).fetchall())
+
+
+def _column_types(db: sqlite3.Connection, table: str) -> dict[str, str]:
+    found = db.execute("SELECT name, type FROM pragma_table_info(?, 'main')", (table,))
+    return {name: fold(str(declared)) for name, declared in found if isinstance(name, str)}
+
+
+def _query(db: sqlite3.Connection, table: str) -> str:
+    """Return a query for a ledger's migration names, or an empty string if no column has them."""
+    columns = [*map(fold, _column_types(db, table))]
+    names = next((each for each in _NAME_COLUMNS if set(each) <= set(columns)), columns if len(columns) == 1 else ())
+    return f"SELECT {', '.join(map(quote, names))} FROM main.{quote(table)}" if names else ""  # noqa: S608
+
+
+def _name(row: Sequence[object]) -> str:
+    return ".".join(map(str, row))
+
+
+def _step(row: Sequence[object]) -> bytes:
+    return blake3_256(_name(row).encode())[:STEP_BYTES]
+
+
 @lru_cache(maxsize=16)
 def _version(number: int, rows: tuple[tuple[object, ...], ...]) -> FileVersion:
-    names = [".".join(map(str, row)) for row in rows]
-    steps = sorted({blake3_256(name.encode())[:STEP_BYTES] for name in names})[:MAX_STEPS]
-    parts = [*([str(number)] if number or not names else []), *names[-1:]]
+    steps = sorted(set(map(_step, rows)))[:MAX_STEPS]
+    parts = [*([str(number)] if number or not rows else []), *map(_name, rows[-1:])]
     return FileVersion(number, tuple(steps), "/".join(parts)[:_LABEL_CHARS])

@@ -178,7 +178,7 @@ class Suspects:
         table = column.table
         if table.is_primary and column.name == table.key:
             return {}
-        keyed = (each for each in self._tables.values() if each.key and not ledgers.is_tool_table(each.name))
+        keyed = (each for each in self._tables.values() if each.key and not ledgers.has_tool_name(each.name))
         parents = (each for each in keyed if (each, each.key) != (table, column.name))
         judge = self._role_clue if column.naming.is_role else self._value_clue
         return {each.name: clue for each in parents if (clue := judge(column, each))}

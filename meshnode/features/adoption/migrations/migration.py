@@ -105,8 +105,8 @@ class Migration:
         if options.table_class not in (None, TableClass.SHARED) or not workspace.has_queued(Queue.WRITTEN):
             return (), dropped
         known = {*state.table_names, *options.excluded, *options.created, *options.renamed}
-        new = (name for name in self._table_names if name not in known)
-        return tuple(name for name in new if not (ledgers.is_tool_table(name) or ledgers.is_scratch(name))), dropped
+        new = (name for name in self._table_names if name not in known and not ledgers.is_scratch(name))
+        return tuple(name for name in new if not ledgers.is_tool_table(name, options)), dropped
 
     def _study(self, table: BoundTable) -> None:
         session, binding = self._session, self._session.bindings[table.no]

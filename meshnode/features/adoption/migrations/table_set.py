@@ -30,6 +30,7 @@ NOT_ADOPTED: Final = "it is not adopted; `meshnode adopt` adds it"
 
 def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) -> dict[str, str]:
     """Update the file's options to its present tables. Return why each table outside them stays local."""
+    _follow_ledgers(session, db)
     options = session.options
     names = {name for name in schema.application_tables(db) if isinstance(name, str)}
     local = {name: _reason(options, name) for name in sorted(names.difference(options.tables))}
@@ -82,7 +83,8 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
         each.name
         for each in context.tables.registered(workspace.tx)
         if each.no not in context.adopted and each.schema == "main" and each.name == each.text
-        if each.name not in taken and each.name not in options.excluded and not ledgers.is_tool_table(each.name)
+        if each.name not in taken and each.name not in options.excluded
+        if not ledgers.is_tool_table(each.name, options)
         if not workspace.mesh.table(each.schema, each.name).is_from_file
     ]
     return replace(
@@ -93,10 +95,27 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
     )
 
 
+def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
+    """Record the file's new ledgers."""
+    steps = session.run(lambda each: {step for version in each.mesh.versions.by_id.values() for step in version.steps})
+    matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
+    found = ledgers.with_new_ledgers(db, session.options, steps, set(session.options.tables) - matched)
+
+    def job(workspace: Workspace, state: FileState) -> None:
+        file = session.read_file(workspace.tx)
+        for no, binding in workspace.bindings.items():
+            if binding.name in file.options.tables and binding.name not in found.tables:
+                bindings.unbind(workspace.context, workspace.tx, no, unregister=True)
+        adopted_files.save(workspace.tx, file.path, found, state)
+
+    if found != session.options:
+        session.update(job)
+
+
 def _reason(options: FileOptions, name: str) -> str:
     if name in options.excluded:
         return schema.NOT_CHOSEN
-    return schema.LEDGER if ledgers.is_tool_table(name) else NOT_ADOPTED
+    return schema.LEDGER if ledgers.is_tool_table(name, options) else NOT_ADOPTED
 
 
 def _find_renames(
