@@ -81,6 +81,10 @@ class Contest:
             return unsigned.action is Action.UPDATE and written_ms(tombstone) <= self._at_ms
         is_seed = unsigned.unproven and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
         if unsigned.action is not Action.UPDATE and not (unsigned.action is Action.INSERT and is_seed):
+            # No file has shown what an edit left of the deleted row, and the insert clears it.
+            edited = [name for name in self._table.app.columns if self._stored.values.get(name) is not None]
+            for name in differing(self._stored.values, row, edited):
+                self.record(name, row.get(name), self._stored.newest([name]))
             return True
         if changed := {name: row[name] for name in unsigned.unproven if row.get(name) is not None}:
             self._losers.doubts.append(Doubt(self._row, None, self._ours(row), Version(tombstone, None), changed))
