@@ -171,7 +171,7 @@ class Matcher:
         return questions.about_existing_rows(evidence, self._state.existing)
 
     def _deleted(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
-        """Capture a delete, unless the row was written later. That is so if the delete was captured before."""
+        """Capture a delete, unless it was captured before and the row has been inserted again."""
         table, key = self._table, dict(zip(self._table.app.key_names, values, strict=True))
         if table.token is not None:
             rows = token_keys.rows_with_id(workspace.tx, table.no, table.app.key[0].name, values[0])
@@ -184,7 +184,9 @@ class Matcher:
             return
         stored = store_rows.load(workspace.tx, table, row[1])
         known = base_rows.get(workspace.tx, row) is not None
-        if stored is not None and stored.state.exists and written_ms(stored.latest) <= at_ms and not known:
+        if stored is None or not stored.state.exists or known:
+            return
+        if stored.state.tombstone is None or written_ms(stored.state.tombstone) < at_ms:
             seen_ms = at_ms if self._state.existing is Existing.CURRENT else self._synced_ms
             unseen = {name for name in table.app.columns if written_ms(stored.newest([name])) > seen_ms}
             had = {name: each for name, each in stored.values.items() if name not in unseen}  # others become a conflict
