@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import parse_table
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption import table_choice
+from meshnode.features.adoption import file_conflicts, table_choice
 from meshnode.features.adoption.file import app_file, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
@@ -211,7 +211,7 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
             if binding.name not in file.options.created:
                 names.append(context.tables.numbered(tx, no).text)
                 announce.announce_removal(context, tx, no)
-            bindings.unbind(context, tx, no, unregister=binding.name not in file.options.created)
+            _unbind(context, tx, no, unregister=binding.name not in file.options.created)
         adopted_files.save(tx, file.path, file.options, state)
         return sorted(names), state.released_mark
 
@@ -232,6 +232,15 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
                 setup.set_mark(db, mark)
         setup.restore_journal_mode(db, options.journal_mode)
     return tables
+
+
+def _unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None:
+    """Stop showing a table, but keep the conflicts that may have the only copy of a value."""
+    conflicts = file_conflicts.page(tx, table_no=table_no, everything=True, limit=-1)
+    bindings.unbind(context, tx, table_no, unregister=unregister)
+    for each in reversed(conflicts):
+        if each.detail.kind == file_conflicts.VALUE:
+            file_conflicts.save(tx, each)
 
 
 def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOptions:
