@@ -103,7 +103,10 @@ def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, sess
     first, second = found.detail.first.site, found.detail.second.site
     if site not in (first, second):
         raise not_a_party(site, first, second)
-    return resolution.resolve(workspace, found, session.blocks, prefer_first=site == first)
+    prefer_first = site == first
+    if first == second and found.detail.kind == file_conflicts.VALUE:  # one device wrote both: take the one that lost
+        prefer_first = file_visible_side(workspace.tx, found)[0] != "ours"
+    return resolution.resolve(workspace, found, session.blocks, prefer_first=prefer_first)
 
 
 def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
