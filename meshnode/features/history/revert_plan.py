@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from meshnode.api.views.common import Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.errors import BusyError
+from meshnode.features.adoption.sync import base_rows
 from meshnode.features.history.row_history import cell_changes
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.features.history.unwritten import UnwrittenCells
@@ -19,7 +20,7 @@ from meshnode.model.origin_keys import may_sign
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import pending_purges, schema_records
 from meshnode.store.sqlite import meta
-from meshnode.store.tables import queries
+from meshnode.store.tables import pending_rows, queries
 from meshnode.store.tables.queries import presentable
 
 MISSING_HISTORY: Final = "its history is incomplete on this device"
@@ -28,6 +29,7 @@ CHANGED_SINCE: Final = "it changed after the preview"
 _REMAINDER: Final = "it was only the remainder of an edit to a deleted row"
 _EDITED_BY_OTHERS: Final = "that device created it, and another has edited it since"
 _OTHER_ORIGIN: Final = "only the device that its key names can change it"
+_HIDDEN: Final = "the adopted file does not show it, and another row has had its id"
 _MIGRATED: Final = "a migration has changed its columns since"
 
 
@@ -54,7 +56,22 @@ class RevertPlan:
 
     def steps(self, key: Values | None, after: bytes = b"") -> Iterator[list[Step]]:
         """Yield the steps for each key, in order. If an id has had several rows, all are reverted or none."""
-        states = self.history.states(after) if key is None else self.history.states_of(key)
+        if key is None:
+            yield from self._grouped_steps(self.history.states(after))
+            return
+        states = self.history.states_of(key)
+        # An id names the row that the file shows, and not another that the user may never have seen.
+        hidden = {each for each, state in states if len(states) > 1 and state.exists and self._is_hidden(each)}
+        yield from self._grouped_steps(each for each in states if each[0] not in hidden)
+        for step in self._steps(each for each in states if each[0] in hidden):
+            yield [step._replace(cells=None, view=RevertedRow(key=step.view.key, action="skip", reason=_HIDDEN))]
+
+    def _is_hidden(self, key_bytes: bytes) -> bool:
+        tx, table_no = self.history.tx, self.history.table.no
+        base = base_rows.get(tx, (table_no, key_bytes))
+        return table_no in pending_rows.adopted_tables(tx) and (base is None or bool(base.hidden))
+
+    def _grouped_steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[list[Step]]:
         for _, group in groupby(self._steps(states), lambda step: step.view.key):
             steps = list(group)
             skip = next((step for step in steps if step.view.action == "skip"), None)
