@@ -220,6 +220,8 @@ class Rebuilder:
 
     def _restore_tables(self, context: Context, tx: Tx, copied: dict[str, int]) -> None:
         entries = {entry.no: entry for entry in context.tables.known(tx)}
+        for number, shape in self._manifest.former_shapes.items():  # or a released file could not be adopted again
+            tx.execute("UPDATE meshnode_tables SET shape = ? WHERE no = ? AND NOT registered", (shape, number))
         for row in self._source.rows(tx, "meshnode_tables"):
             with suppress(*UNREADABLE):
                 entry = entries[row["no"]]

@@ -19,6 +19,7 @@ _COLUMNS: Final = {
     "meshnode_forgotten": ("table_no", "key"),
     "meshnode_addresses": ("site", "address", "last_ok_ms"),
 }
+_FORMER_SHAPES: Final = "SELECT no, shape FROM meshnode_tables WHERE NOT registered AND typeof(shape) = 'blob'"
 
 
 class SchemaObject(NamedTuple):
@@ -42,6 +43,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     pragmas: dict[str, int | str] = {}
     schema: list[SchemaObject] = []
     rows: dict[str, list[dict[str, Any]]] = {}  # by internal table
+    former_shapes: dict[int, bytes] = {}  # by number, of the tables that replicated once and no longer do
 
 
 def is_schema_object(values: Any) -> bool:
@@ -65,6 +67,7 @@ def read_manifest(tx: Tx) -> Manifest:
         pragmas={name: tx.execute(f"PRAGMA {name}").fetchone()[0] for name in _PRAGMAS},
         schema=[SchemaObject(*row) for row in objects if is_schema_object(row)],
         rows={table: _rows(tx, table, names) for table, names in _COLUMNS.items()} | {"meshnode_files": files},
+        former_shapes=dict(tx.execute(_FORMER_SHAPES).fetchall()),
     )
 
 
