@@ -14,10 +14,11 @@ SCHEMA = Schema(
     [Table("rowid", ("t0", "t0"), uniques=("(u)",)), Table("rowid", ("t0", "t0"), ("ON DELETE CASCADE", ""))],
     [("convert", "t0")],
 )
+TEXT_KEYS = Schema([Table("text", ("t0", "t0"), uniques=("(u)",)), Table("text", ("t0", "t0"))], [("convert", "t0")])
 
 
-def play(script: Script, *features: str, devices: int = 2) -> Outcome:
-    return run(Plan(seed=0, schema=SCHEMA, features=features, devices=devices), script, tell=print)
+def play(script: Script, *features: str, devices: int = 2, schema: Schema = SCHEMA) -> Outcome:
+    return run(Plan(seed=0, schema=schema, features=features, devices=devices), script, tell=print)
 
 
 async def act(mesh: Mesh, device: Device, *names: str) -> None:

@@ -1,0 +1,101 @@
+"""Short histories that once lost or returned data, under the same oracle as the random runs."""
+
+import pytest
+
+from sim.apps.scenarios import TEXT_KEYS, act, play
+
+pytestmark = pytest.mark.slow
+
+
+async def insert_over_an_edit_of_a_deleted_row(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(b, "DELETE FROM t0")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await act(mesh, a, "sync")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v3')")
+
+
+async def insert_over_a_hidden_row_of_the_same_device(mesh):
+    a, b = mesh.members
+    await act(mesh, a, "cut")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag, u) VALUES ('first', 'v1', 'x')")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES ('k', 'v2', 'x')")
+    await act(mesh, a, "sync")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES ('k', 'v3', 'y')")
+
+
+async def release_with_the_only_copy_of_a_value(mesh):
+    await insert_over_a_hidden_row_of_the_same_device(mesh)
+    await act(mesh, mesh.members[0], "sync", "release")
+
+
+async def delete_while_a_rebuilt_store_waits_for_a_peer(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2')")
+    await act(mesh, a, "sync", "cut", "rebuild")
+    await mesh.execute(a, "DELETE FROM t0 WHERE id = 1")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3' WHERE id = 1")
+
+
+async def rebuild_while_the_file_is_released(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "release", "rebuild")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v2'")
+
+
+async def revert_of_an_id_whose_other_row_waits_for_a_migration(mesh):
+    a, b = mesh.members
+    before_ms = mesh.now_ms
+    await act(mesh, b, "migrate", "cut")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v1')")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v2')")
+    await act(mesh, a, "sync")
+    async with mesh.deciding(a):
+        report = await a.node.revert("t0", {"id": 3}, to_ms=before_ms)
+    assert (report.deleted, report.skipped) == (1, 1)
+    await act(mesh, a, "migrate")
+
+
+async def revert_of_an_id_that_a_hidden_row_has_too(mesh):
+    a, b = mesh.members
+    await act(mesh, a, "cut")
+    before_ms = mesh.now_ms
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v1')")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v2')")
+    await act(mesh, a, "sync")
+    async with mesh.deciding(a):
+        report = await a.node.revert("t0", {"id": 3}, to_ms=before_ms)
+    assert (report.deleted, report.skipped) == (1, 1)
+    assert [row["tag"] for row in mesh.rows(a)["t0"]] == ["v2"]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        insert_over_an_edit_of_a_deleted_row,
+        insert_over_a_hidden_row_of_the_same_device,
+        release_with_the_only_copy_of_a_value,
+        delete_while_a_rebuilt_store_waits_for_a_peer,
+        rebuild_while_the_file_is_released,
+    ],
+)
+def test_a_history_with_text_keys_passes(script):
+    outcome = play(script, schema=TEXT_KEYS)
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        revert_of_an_id_that_a_hidden_row_has_too,
+        revert_of_an_id_whose_other_row_waits_for_a_migration,
+        delete_while_a_rebuilt_store_waits_for_a_peer,
+        rebuild_while_the_file_is_released,
+    ],
+)
+def test_a_history_with_integer_keys_passes(script):
+    outcome = play(script)
+    assert (outcome.findings, outcome.known) == ([], set())
