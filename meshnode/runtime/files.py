@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -13,6 +14,9 @@ class Files(Protocol):
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
+
+    async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
+        """Do as much of `flush` as a write to these tables needs. That is nothing if no file can have one of them."""
 
     async def primary_path(self) -> Path | None:
         """Return the adopted file that stands for the node's database, or None."""
@@ -26,6 +30,9 @@ class NoFiles:
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         return {}
+
+    async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
+        pass
 
     async def primary_path(self) -> Path | None:
         return None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.engine.members.membership import load_membership
@@ -94,12 +95,16 @@ class Runtime:
         except IdentityError:
             return None  # `meshnode up` reports the problem
 
-    async def write(self, job: Callable[[Engine], T], *, joinable: bool = False) -> T:
-        """Run a job that may sign events, and offer them to peers. A `joinable` job may share a group commit.
+    async def write(self, job: Callable[[Engine], T], *, rows_of: Collection[tuple[str, str]] | None = None) -> T:
+        """Run a job that may sign events, and offer them to peers.
 
         Adopted files are captured first, so that the job follows earlier SQL writes, and show its events afterwards.
+        A job that only writes rows, in one transaction, names their schemas and tables in `rows_of`. It may then share
+        a group commit, and does not wait for files that lack those tables.
         """
-        await self.files.flush()
+        joinable = rows_of is not None
+        flush = self.files.flush if rows_of is None else partial(self.files.flush_tables, rows_of)
+        await flush()
         if self.peers.recovering:
             raise BusyError(
                 "this node was restored from an older copy and is fetching its own history from a peer: try again "
@@ -114,7 +119,7 @@ class Runtime:
             written.add_done_callback(self._on_written)
         result = await (written if is_next else shielded(written))  # a cancelled caller's write must still be sent
         await asyncio.sleep(0)  # let sessions take the staged frames before the caller continues
-        await self.files.flush()
+        await flush()
         return result
 
     async def write_membership(self, job: Callable[[Engine], T]) -> T:

@@ -178,6 +178,7 @@ class Batch:
 
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
         table_no = self._context.tables.number(self._tx, target.entry)
+        self._tx.files_touched |= table_no in self._tx.adopted or state == event_log.HELD  # it may be about to be bound
         self._log += [
             (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]

@@ -75,6 +75,7 @@ class Context:
         self.commits = 0
         self.schema_records_added = 0  # from peers; adopted files watch it
         self.blob_changes = 0  # transactions that changed the blobs to download or to serve
+        self.file_changes = 0  # transactions that may have given an adopted file something new to show
         self.last_change = 0  # the last committed sequence number of the change feed
         self._members = MembershipState(load_membership)
         self._caches: dict[type[Cache], Cache] = {}
@@ -105,6 +106,7 @@ class Context:
                 self._run_joined(tx)
                 stored_notices = self._save(tx)
             self.commits += 1
+            self.file_changes += tx.files_touched
             if tx.blobs_touched:
                 self.blob_changes += 1
                 self.pending.waiting_rows = True

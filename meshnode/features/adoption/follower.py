@@ -20,7 +20,7 @@ from meshnode.runtime.storage import CLOSED_MESSAGE
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.file_watch import DatabaseWatch
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded, shielded
+from meshnode.util.tasks import shielded
 
 T = TypeVar("T")
 
@@ -28,6 +28,8 @@ LOG = logging.getLogger("meshnode.node")
 
 # A commit becomes visible some time after the WAL is written, possibly after an fsync, so a write is followed by polls.
 _POLLS_S: Final = (0.005, 0.02, 0.08, 0.3, 1.0)
+_QUICK_POLLS: Final = 3  # these are left out once the only write has been found
+_QUIET_POLLS: Final = 2  # after this many, earlier writes are unlikely to be still on their way
 _IDLE_S: Final = 60.0
 _MAX_REST_S: Final = 0.1
 
@@ -42,23 +44,35 @@ class LoopHost:
         self._caught_up = caught_up
         self._loop = asyncio.get_running_loop()
         self._cancelled = False
+        self._own_changes = 0
+
+    def store_version(self) -> tuple[int, ...]:
+        """Return a value that changes when others change the store in one of the usual ways that concern a file."""
+        context = self._runtime.storage.engine.context
+        changes = context.file_changes - self._own_changes
+        return changes, context.generation, context.policy_generation, context.schema_records_added
 
     async def run(self, work: Callable[[], T]) -> T:
         """Run blocking work on a thread. If the caller is cancelled, the work fails at its next call into the store."""
         self._cancelled = False
-        running = asyncio.ensure_future(run_in_thread_shielded(work))
+        running = self._loop.run_in_executor(None, work)
         try:
             return await shielded(running)
         except asyncio.CancelledError:
             self._cancelled = True
-            await cancel_and_wait(running)
+            await asyncio.wait({running})
             raise
 
     def transact(self, job: Callable[[Context, Tx], T]) -> T:
+        def run(context: Context, tx: Tx) -> tuple[T, bool]:
+            was_touched = tx.files_touched
+            return job(context, tx), tx.files_touched and not was_touched
+
         async def transact() -> T:
             storage = self._runtime.storage
             position = storage.engine.context.next_position
-            result = await storage.transact(job)
+            result, touched = await storage.transact(run)
+            self._own_changes += touched
             if storage.engine.context.next_position != position:
                 self._runtime.peers.log_grew()
             return result
@@ -95,21 +109,24 @@ class Follower:
         self.lock = asyncio.Lock()  # held while the file's thread runs
         self._runtime = runtime
         self._last = Step()
+        self._covered: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
 
-    async def step(self, *, store_unchanged: bool = False) -> Step:
-        """Run one round. If the store is unchanged and the last round left no work, only a write to the file counts."""
+    async def step(self, *, thorough: bool = True) -> Step:
+        """Run one round. Only a `thorough` one finds the changes to the store that its version does not cover."""
         async with self.lock:
-            work = partial(self.copy.step, only_if_written=store_unchanged and self._last == Step())
+            version, covered, self._covered = self.host.store_version(), self._covered, None
+            work = partial(self.copy.step, store_unchanged=version == covered and not thorough)
             step = Step() if self._closed else await self.host.run(work)
+            self._covered = version if step == Step() else None
         if step.problem and step.problem != self._last.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self._last = step
         return step
 
-    async def settle(self, deadline: float) -> Step:
+    async def settle(self, deadline: float, *, thorough: bool = True) -> Step:
         """Run rounds until there is nothing left to do, or until a time of `time.monotonic`."""
-        while (step := await self.step()).more and time.monotonic() < deadline:
+        while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
             pass
         return step
 
@@ -120,7 +137,7 @@ class Follower:
             try:
                 yield
             finally:
-                self.copy = WorkingCopy(self.copy.session.file_no, self.path, self.host)
+                self.copy, self._covered = WorkingCopy(self.copy.session.file_no, self.path, self.host), None
 
     async def close(self) -> None:
         """Wait for the current round, and run no more."""
@@ -133,21 +150,28 @@ class Follower:
         relay = asyncio.create_task(self._relay_store_changes(wake))
         try:
             with DatabaseWatch(self.path, wake.set) as watch:
-                polls, covered = 0, None  # the store's version that needs no further round
-                while True:
-                    seen, begun = (watch.stamp(), self._store_version()), time.monotonic()
-                    step = await self.step(store_unchanged=seen[1] == covered)
-                    took_s = time.monotonic() - begun
-                    if step.more or step.retry:  # give the application the lock, and the writer its other jobs
-                        await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
-                    if not step.more:
-                        poll_s = self._next_poll_s(watch, step, polls)
-                        written = await self._wait(watch, wake, seen, poll_s)
-                        # A late poll uses the store, because the version does not cover every change to it.
-                        covered = seen[1] if written or poll_s < _POLLS_S[-1] else None
-                        polls = 0 if written else polls + 1
+                await self._follow(watch, wake)
         finally:
             relay.cancel()
+
+    async def _follow(self, watch: DatabaseWatch, wake: asyncio.Event) -> None:
+        polls, thorough = 0, True
+        is_only_write = False  # the file has been written once since it was last quiet
+        while True:
+            seen, signed, begun = self._observe(watch), self.copy.signed, time.monotonic()
+            step = await self.step(thorough=thorough)
+            took_s = time.monotonic() - begun
+            if step.more or step.retry:  # give the application the lock, and the writer its other jobs
+                await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
+            if step.more:
+                continue
+            if is_only_write and self.copy.signed != signed and not step.retry and self._observe(watch) == seen:
+                polls = max(polls, _QUICK_POLLS)
+            poll_s = self._next_poll_s(watch, step, polls)
+            if await self._wait(watch, wake, seen, poll_s):
+                polls, thorough, is_only_write = 0, False, polls >= _QUIET_POLLS
+            else:
+                polls, thorough = polls + 1, poll_s >= _POLLS_S[-1]
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
         uncertain = watch.has_wal() or step.retry
@@ -158,7 +182,7 @@ class Follower:
     async def _wait(self, watch: DatabaseWatch, wake: asyncio.Event, seen: object, seconds: float) -> bool:
         """Wait until the file or the store differs from `seen`, and return False if neither does in time."""
         end = time.monotonic() + seconds
-        while (watch.stamp(), self._store_version()) == seen:
+        while self._observe(watch) == seen:
             if (left := end - time.monotonic()) <= 0:
                 return False
             wake.clear()
@@ -169,11 +193,12 @@ class Follower:
                 timer.cancel()
         return True
 
-    def _store_version(self) -> tuple[int, ...]:
-        context = self._runtime.storage.engine.context
-        return context.next_position, context.last_change, context.generation, context.schema_records_added
+    def _observe(self, watch: DatabaseWatch) -> object:
+        return watch.stamp(), self.host.store_version()
 
     async def _relay_store_changes(self, wake: asyncio.Event) -> None:
+        version = self.host.store_version()
         while True:
             await self._runtime.storage.changed.listen().wait()
-            wake.set()
+            if version != (version := self.host.store_version()):
+                wake.set()

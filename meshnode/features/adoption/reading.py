@@ -23,13 +23,14 @@ from meshnode.features.adoption.sync.matching import Matcher
 from meshnode.features.adoption.sync.replacing import REPLACED, Replacer
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.undeclared_references import check_references
-from meshnode.limits import MIB
+from meshnode.limits import KIB, MIB
 from meshnode.store.tables import row_states
 from meshnode.store.tables.adopted_files import Existing, FileState, Missing
 
 PAGE_ROWS: Final = 1024
 COUNTED_PER_MS: Final = 100  # limits how often a large table is counted, to a few percent of the time
 PAGE_BYTES: Final = 8 * MIB
+POSTPONED_BYTES: Final = 64 * KIB  # smaller changes to a table share the next transaction of the store
 UNCONFIRMED_DELETES: Final = 100  # a rebuild may leave out this many rows, or half of the table, without a question
 
 
@@ -37,13 +38,17 @@ class FileReader:
     """Captures what one transaction of the file sees. Nothing is signed until the whole snapshot has been read."""
 
     def __init__(self, session: Session, db: sqlite3.Connection) -> None:
+        self.changed: list[BoundTable] = []  # the tables that may have new rows
         self._session = session
         self._db = db
         self._migrated: VersionChanged | None = None
         self._suspects = Suspects(db, session.options.references)
 
     def capture(self) -> bool:
-        """Capture the noted rows and run the scheduled scans. Return whether there were any. Raises QuestionError."""
+        """Capture the noted rows and run the scheduled scans. Return whether there were any. Raises QuestionError.
+
+        The end of an ordinary capture is postponed, so that a small write is captured and signed in one transaction.
+        """
         session, db = self._session, self._db
         newest = app_file.last_note(db)
         scans = {table.no: scan for table in session.tables if (scan := session.bindings[table.no].scan)}
@@ -63,13 +68,16 @@ class FileReader:
             if migration is not None:
                 migration.finish(workspace, state)
                 state.missing = Missing.ASK
-            bindings.finish_scans(workspace.tx, session.file_no, scans)
+                bindings.finish_scans(workspace.tx, session.file_no, scans)
             state.note, state.recount = newest, recount
             if Scan.MATCH in scans.values():
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = None
 
-        session.update(finish)
+        if migration is None:
+            session.postponed.append(finish)
+        else:
+            session.update(finish)
         session.is_announced, session.saw_migration = True, False
         if scans:
             session.host.progress("signing", 0, rows)
@@ -86,6 +94,7 @@ class FileReader:
             session.run(lambda workspace: bindings.clear_base(workspace.tx, *matched, keep_queue=True))
         after, recount = (session.state.note or (0,))[0], []
         noted = app_file.noted_tables(db, after)
+        self.changed = [each for each in session.tables if each.app.number in noted or each.no in scans]
         for table in session.tables:
             if table.no in matched and session.state.existing is Existing.NEW:
                 self._read_with(Replacer(table), app_file.all_rows(db, table.app))
@@ -125,7 +134,16 @@ class FileReader:
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             return Capture(workspace, table, self._migrated).read(rows)
 
-        displaced = [row for page in self._pages(rows) for row in self._session.run(partial(read, rows=page))]
+        def read_later(rows: list[FileRow], workspace: Workspace, _state: FileState) -> None:
+            others = read(workspace, rows)
+            assert not others, "only a unique value beside the key can displace a row"
+
+        displaced = []
+        for page in self._pages(rows):
+            if len(table.app.uniques) == 1 and len(page) < PAGE_ROWS and sum(map(_size, page)) < POSTPONED_BYTES:
+                self._session.postponed.append(partial(read_later, page))
+            else:
+                displaced += self._session.run(partial(read, rows=page))
         if gone := [row for row in displaced if app_file.read_row(self._db, table.app, row.key) is None]:
             self._session.run(partial(read, rows=gone))
 
@@ -205,10 +223,14 @@ class FileReader:
         size = 0
         for row in rows:
             page.append(row)
-            size += sum(len(value) for value in (row.values or {}).values() if isinstance(value, str | bytes))
+            size += _size(row)
             if len(page) == PAGE_ROWS or size > PAGE_BYTES:
                 yield page
                 self._session.host.progress("reading", len(page), None)
                 page, size = [], 0
         if page:
             yield page
+
+
+def _size(row: FileRow) -> int:
+    return sum(len(value) for value in (row.values or {}).values() if isinstance(value, str | bytes))

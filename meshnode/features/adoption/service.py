@@ -7,7 +7,7 @@ import math
 import os
 import stat
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final, TypeVar
@@ -180,6 +180,15 @@ class AdoptionService:
                 reasons[str(follower.path)] = step.problem or "changes are still being signed or written to it"
         return reasons
 
+    async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
+        """Do as much of `flush` as a write to these tables needs. That is nothing if no file can have one of them."""
+        context = self._runtime.storage.engine.context if self._followers else None
+        if context is None or all(_is_only_in_store(context, *each) for each in tables):
+            return
+        deadline = time.monotonic() + FLUSH_S
+        for follower in list(self._followers.values()):
+            await follower.settle(deadline, thorough=False)
+
     async def follow(self) -> None:
         """Keep every adopted file current until cancelled."""
         self._tasks = tasks = dict[int, asyncio.Task[None]]()
@@ -332,3 +341,9 @@ class AdoptionService:
 
     def _is_store(self, path: Path) -> bool:
         return path.exists() and path.samefile(self._runtime.storage.file.path)
+
+
+def _is_only_in_store(context: Context, schema: str, name: str) -> bool:
+    """Return whether a table is known to be in no file. One that is not registered may just have been created there."""
+    entry = context.tables.cached(schema, name)
+    return entry is not None and entry.registered and entry.no not in context.adopted

@@ -80,6 +80,7 @@ class Session:
         self.is_behind = False  # some member has had a version that this file has not
         self._version: Version | None = None
         self._policy_generation = -1
+        self.postponed: list[Callable[[Workspace, FileState], object]] = []  # these run first in the next transaction
         self.next_count_ms: dict[int, int] = {}  # when each table may be counted again
 
     @property
@@ -94,6 +95,11 @@ class Session:
 
     def run(self, job: Callable[[Workspace], T]) -> T:
         """Run a job in one transaction of the store."""
+        if self.postponed:
+            return self.update(lambda workspace, _state: job(workspace))
+        return self._transact(job)
+
+    def _transact(self, job: Callable[[Workspace], T]) -> T:
         return self.host.transact(
             lambda context, tx: job(Workspace(context, tx, self.file_no, self.tables, self.bindings, self._version))
         )
@@ -103,6 +109,8 @@ class Session:
 
         def run(workspace: Workspace) -> tuple[T, AdoptedFile, dict[int, Binding]]:
             context, tx, state = workspace.context, workspace.tx, self.read_file(workspace.tx).state
+            for earlier in self.postponed:
+                earlier(workspace, state)
             result = job(workspace, state)
             file = self.read_file(tx)
             if file.state != state:
@@ -116,7 +124,8 @@ class Session:
             self.has_deferred = workspace.has_queued(Queue.DEFERRED)
             return result, file._replace(state=state), read_bindings(tx, self.file_no)
 
-        result, file, self.bindings = self.run(run)
+        result, file, self.bindings = self._transact(run)
+        self.postponed.clear()
         if file.state.version != self.state.version:
             self._version = version_of(file.state.version)
         self.options, self.state = file.options, file.state

@@ -63,10 +63,11 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
 
 def take_answers_of_members(workspace: Workspace, file: AdoptedFile) -> None:
     """Add the answers that were given on other devices, for the columns that have none here."""
+    mesh = workspace.mesh
     answers = {
         f"{table.app.name}.{column}": parent
         for table in workspace.tables.values()
-        for column, parent in workspace.mesh.table(table.schema, table.name).answers.items()
+        for column, parent in mesh.table(table.schema, table.name).answers.items()
         if column in table.app.names
     }
     if not answers.keys() <= file.options.references.keys():

@@ -24,7 +24,9 @@ from meshnode.features.adoption.questions import QuestionError
 from meshnode.features.adoption.reading import FileReader
 from meshnode.features.adoption.session import FileChangedError, Host, Session
 from meshnode.features.adoption.sync import checkout, signing
+from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.checkout import Plan
+from meshnode.features.adoption.sync.signing import Signed
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure_store
 from meshnode.store.tables.adopted_files import Existing, FileState, Wait
@@ -92,16 +94,16 @@ class WorkingCopy:
         """Triggers of the application that cannot run at checkout."""
         return self._preparation.warnings
 
-    def step(self, *, only_if_written: bool = False) -> Step:
+    def step(self, *, store_unchanged: bool = False) -> Step:
         """Do a bounded amount of work. The file is closed afterwards, so the application can lock or replace it.
 
-        With `only_if_written`, the store is not used unless the file has changed since the last round.
+        `store_unchanged` says that the last round left no work, and that the store has nothing new for the file.
         """
         self.session.inode = app_file.inode(self._path)  # before opening, so that a later replacement is noticed
         asked = None
         try:
             with app_file.open_file(self._path) as db:
-                step = Step() if only_if_written and self._is_captured(db) else self._step(db)
+                step = self._step(db, store_unchanged=store_unchanged)
         except FileChangedError:
             return Step(more=True)
         except QuestionError as question:
@@ -109,20 +111,26 @@ class WorkingCopy:
         except MeshError as error:
             is_locked = isinstance(error, BusyError) and isinstance(error.__cause__, sqlite3.Error)
             step = Step(problem=str(error), retry=True, is_error=True, wait=Wait.LOCK if is_locked else Wait.NONE)
+        finally:
+            self.session.postponed.clear()  # after a failure; the notes are still there for the next round
         with suppress(MeshError):  # the store may be what failed
             self.session.record_problem(step.problem, step.wait, asked)
         return step
 
-    def _is_captured(self, db: sqlite3.Connection) -> bool:
-        """Return whether the file is as the last round left it."""
+    def _is_prepared(self, db: sqlite3.Connection) -> bool:
+        """Return whether the file is as the last round left it, apart from new writes."""
         with suppress(FileChangedError), app_file.transaction(db):
             self.session.verify(db)
-            return app_file.last_note(db) == self.session.state.note
+            return self.session.inode == self.session.state.inode
         return False
 
-    def _step(self, db: sqlite3.Connection) -> Step:
+    def _step(self, db: sqlite3.Connection, *, store_unchanged: bool) -> Step:
         session = self.session
-        self._preparation.run(db, self._sign_all)
+        only_writes = store_unchanged and self._is_prepared(db)
+        if not only_writes:
+            self._preparation.run(db, self._sign_all)
+        elif app_file.last_note(db) == session.state.note:
+            return Step()
         await_version(session, db)
         is_new = session.state.existing is Existing.NEW  # its position must move on, to show that it was replaced
         version, was_behind = session.state.version, session.is_behind
@@ -130,10 +138,9 @@ class WorkingCopy:
             session.verify(db)
             if problem := self._preparation.matching_problem(db):
                 return Step.waiting(problem)
-            captured = self._capture(db)
-            overflowed = captured and any(
-                id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered
-            )
+            changed = self._capture(db)
+            captured, numbered = changed is not None, (each for each in changed or () if each.is_numbered)
+            overflowed = any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in numbered)
         if was_behind and version not in (None, session.state.version):
             self._sign_all()
             # Rows are about to stop waiting, but the tool may still be at work, as Django is with its permissions.
@@ -141,7 +148,7 @@ class WorkingCopy:
             return Step(more=True)
         if session.schema_generation != session.state.schema_generation:
             self._unsigned |= session.update(follow_up.retry_waiting)
-        if self._sign():
+        if not only_writes and self._sign():  # otherwise the plan is small, and shares the transaction
             return Step(more=True)
         plan = self._check_out(db, force=overflowed or (is_new and captured) or self._notes_are_due())
         if session.state.erase and not (plan.more or plan.delayed):
@@ -154,37 +161,43 @@ class WorkingCopy:
 
     # --- Capture
 
-    def _capture(self, db: sqlite3.Connection) -> bool:
-        """Capture a snapshot. A question is not asked again, at the cost of a scan, until something has changed."""
+    def _capture(self, db: sqlite3.Connection) -> list[BoundTable] | None:
+        """Capture a snapshot, and return the tables that changed, or None if there was nothing to capture.
+
+        A question is not asked again, at the cost of a scan, until something has changed.
+        """
         session = self.session
         state = session.state
         rows = None if session.is_matching else (session.schema_version, app_file.last_note(db))
         asked = (session.options, state.existing, state.missing, state.position, rows)
         if self._question is not None and self._question[0] == asked:
             raise self._question[1].with_traceback(None)
+        reader = FileReader(session, db)
         try:
-            captured = FileReader(session, db).capture()
+            captured = reader.capture()
         except QuestionError as question:
             self._question = (asked, question)
             raise
         self._unsigned |= captured
-        return captured
+        return reader.changed if captured else None
 
     def _sign(self) -> bool:
         """Sign some captured rows, and return whether more remain."""
-        if not (self._unsigned or self.session.has_deferred):
-            return False
-
-        def job(workspace: Workspace) -> tuple[int, int, bool]:
-            clock, (rows, events, more) = workspace.context.clock, signing.sign(workspace)
-            if events and not more:
-                self.session.signed.append((clock, workspace.context.env.wall_ms()))
-            return rows, events, more
-
-        rows, events, self._unsigned = self.session.run(job)
-        self.signed += events
-        self.session.host.progress("signing", rows, None)
+        if self._unsigned or self.session.has_deferred:
+            self._count(self.session.run(self._sign_page))
         return self._unsigned
+
+    def _sign_page(self, workspace: Workspace) -> Signed:
+        clock, signed = workspace.context.clock, signing.sign(workspace)
+        if signed.events and not signed.more:
+            self.session.signed.append((clock, workspace.context.env.wall_ms()))
+        return signed
+
+    def _count(self, signed: Signed) -> None:
+        """Take note of a signature that has committed."""
+        self._unsigned = signed.more
+        self.signed += signed.events
+        self.session.host.progress("signing", signed.rows, None)
 
     def _sign_all(self) -> None:
         while self._sign():
@@ -216,10 +229,11 @@ class WorkingCopy:
         return plan
 
     def _plan(self, db: sqlite3.Connection, *, force: bool) -> tuple[Plan, dict[int, int]]:
-        """Return the plan, and the largest id in the store of each numbered table. Raises QuestionError."""
+        """Sign what is left, and return the plan and the store's largest id in each table. Raises QuestionError."""
         session, checked = self.session, dict[str, set[Any]]()
 
-        def job(workspace: Workspace, state: FileState) -> tuple[Plan, dict[int, int]]:
+        def job(workspace: Workspace, state: FileState) -> tuple[Signed | None, Plan, dict[int, int]]:
+            signed = self._sign_page(workspace) if self._unsigned else None
             follow_up.restore_edits(workspace, state)
             plan = checkout.plan(workspace, self._rejected, TableWaits(workspace, session.options, session.present))
             state.waiting = sorted({*state.waiting, *plan.unmigrated})
@@ -227,16 +241,22 @@ class WorkingCopy:
             if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):
                 raise _UncheckedError(plan, hidden)  # the store's writer must not wait for the file
             if not (plan.edits or force):
-                return plan, {}
+                return signed, plan, {}
             state.planned = session.next_position(workspace, state.position)
-            return plan, session.largest_ids(workspace)
+            return signed, plan, session.largest_ids(workspace)
 
         while True:
             try:
-                return session.update(job)
+                signed, plan, largest = session.update(job)
             except _UncheckedError as unchecked:
+                self._sign_all()  # a question must not hold up the file's own writes
                 undeclared_references.check_checkout(session, db, unchecked.plan.edits, unchecked.hidden)
                 checked.update(unchecked.hidden)
+                continue
+            if signed is not None:
+                self._count(signed)
+                plan.more |= signed.more
+            return plan, largest
 
     def _write(self, db: sqlite3.Connection, plan: Plan, largest: dict[int, int]) -> bool:
         """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out."""

@@ -74,7 +74,7 @@ class AppService:
 
             return context.transact(work)
 
-        return await self._runtime.write(write, joinable=True)
+        return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in planned})
 
 
 class _Schema(NamedTuple):

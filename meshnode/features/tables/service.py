@@ -158,7 +158,7 @@ class TableService:
             context = engine.context
             return context.transact(lambda tx: receipt_of(context, tables, write_rows(context, tx, writes)))
 
-        return await self._runtime.write(write, joinable=True)
+        return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in writes})
 
     async def _put_rows(self, table: str, rows: Sequence[RowChange]) -> Receipt:
         self._transactions.check_outside()
@@ -178,4 +178,4 @@ class TableService:
                 lambda tx: receipt_of(context, [table], write_changes(context, tx, marked(context, tx)))
             )
 
-        return await self._runtime.write(write, joinable=True)
+        return await self._runtime.write(write, rows_of={(each.schema, each.table) for each in changes})

@@ -71,13 +71,22 @@ class Queryable(Protocol):
 class Tx:
     """An open transaction. All of the node's statements go through it."""
 
-    __slots__ = ("_connection", "_fault", "adopted", "blobs_touched", "log_touched", "manifest_touched")
+    __slots__ = (
+        "_connection",
+        "_fault",
+        "adopted",
+        "blobs_touched",
+        "files_touched",
+        "log_touched",
+        "manifest_touched",
+    )
 
     def __init__(self, connection: Any, fault: Fault) -> None:
         self._connection = connection
         self._fault = fault
         self.adopted: frozenset[int] = frozenset()  # the tables that an adopted file shows
         self.blobs_touched = False  # whether the blobs to download or to serve may have changed
+        self.files_touched = False  # whether an adopted file may have something new to show
         self.log_touched = False  # whether existing log rows were changed or deleted
         self.manifest_touched = False  # whether anything that store/tables/manifest.py copies has changed
 

@@ -116,6 +116,10 @@ class TableNumbers:
         keyed = self.entry(tx, schema, token_name(name))
         return keyed if keyed.registered or (entry.no is None and keyed.no is not None) else entry
 
+    def cached(self, schema: str, name: str) -> TableEntry | None:
+        """Return a table's entry if it is in memory. Any thread may call this."""
+        return self._entries.get((schema, name))
+
     def numbered(self, tx: Tx, number: int) -> TableEntry:
         """Return the entry for an existing table number."""
         return self.entry(

@@ -26,15 +26,14 @@ def adopted_tables(tx: Tx) -> frozenset[int]:
 
 def add(tx: Tx, rows: Iterable[RowId], changeset: bytes = ALONE) -> None:
     """Queue those of the rows that an adopted file shows."""
-    if tx.adopted:
-        tx.executemany(
-            "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset) VALUES (?, ?, ?)",
-            [(table_no, key, changeset) for table_no, key in rows if table_no in tx.adopted],
-        )
+    if tx.adopted and (shown := [(table_no, key, changeset) for table_no, key in rows if table_no in tx.adopted]):
+        tx.files_touched = True
+        tx.executemany("INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset) VALUES (?, ?, ?)", shown)
 
 
 def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
     """Queue a row ahead of all others."""
+    tx.files_touched = True
     tx.execute(
         "INSERT OR IGNORE INTO meshnode_pending (seq, table_no, key, changeset)"
         " SELECT coalesce(min(seq), 1) - 1, ?, ?, ? FROM meshnode_pending",
@@ -44,6 +43,7 @@ def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
 
 def add_table(tx: Tx, table_no: int) -> None:
     """Queue every row of a table."""
+    tx.files_touched = True
     tx.execute(
         "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset)"
         " SELECT table_no, key, ? FROM meshnode_rows WHERE table_no = ?",
@@ -77,6 +77,7 @@ def lacks_end(tx: Tx, changeset: bytes) -> bool:
 
 def end_changeset(tx: Tx, changeset: bytes) -> None:
     """Stop waiting for a changeset's events."""
+    tx.files_touched = True
     tx.execute("DELETE FROM meshnode_changesets WHERE id = ?", (changeset,))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -34,11 +34,16 @@ PAGE_ROWS: Final = 2048  # existing rows signed in one transaction
 PAGE_BYTES: Final = 32 * MIB  # their values, which a peer holds in memory together when it checks them out
 
 
-def sign(workspace: Workspace) -> tuple[int, int, bool]:
-    """Sign one page of existing rows, or else all captured writes.
+class Signed(NamedTuple):
+    """The outcome of one call of `sign`."""
 
-    Returns the numbers of rows and of events, and whether rows may remain.
-    """
+    rows: int
+    events: int
+    more: bool  # rows may remain
+
+
+def sign(workspace: Workspace) -> Signed:
+    """Sign one page of existing rows, or else all captured writes."""
     tx, context, allowed = workspace.tx, workspace.context, may_write(workspace.context)
     if allowed:
         workspace.requeue(Queue.DEFERRED)
@@ -65,7 +70,7 @@ def sign(workspace: Workspace) -> tuple[int, int, bool]:
     events = write_captured(context, tx, changes())
     if found:
         events += write_captured(context, tx, ((workspace.now_ms, each) for each in doubts.settle(workspace, found)))
-    return rows, events, queue is Queue.FOUND
+    return Signed(rows, events, queue is Queue.FOUND)
 
 
 def _queued(workspace: Workspace, queue: Queue, limit: int) -> list[tuple[int, int, bytes]]:

@@ -1,0 +1,85 @@
+"""A round does only the work that the file and the store give it, and an API write waits only for its own tables."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from support.nodes import loopback
+from support.working_copies import Killed, adopted, agreed
+
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.adoption.working_copy import Step, WorkingCopy
+from meshnode.home.directory import Home
+from meshnode.node.local import open_local
+from meshnode.node.node import Node
+
+TABLES = "CREATE TABLE t (id INTEGER PRIMARY KEY, a); CREATE TABLE u (id TEXT PRIMARY KEY, a)"
+WRITES = "INSERT INTO t (a) VALUES ('x'); INSERT INTO u VALUES ('k', 'y')"
+ROWS = "SELECT a FROM t UNION ALL SELECT a FROM u"
+
+
+def test_a_small_write_takes_one_transaction_and_a_poll_none(tmp_path):
+    a, b = adopted(tmp_path, TABLES)
+    context = a.bench.engine.context
+    a.do(WRITES)
+    before = context.commits
+    assert a.copy.step(store_unchanged=True) == a.copy.step(store_unchanged=True) == Step()
+    assert context.commits == before + 1
+    b.receive(a), b.settle()
+    assert b.query(ROWS) == [("x",), ("y",)]
+
+
+@pytest.mark.parametrize("fuse", [0, 1], ids=["before the commit", "after the commit"])
+def test_a_small_write_is_signed_once_despite_a_crash(fuse, tmp_path):
+    a, b = adopted(tmp_path, TABLES)
+    a.do(WRITES)
+    a.fuse = fuse
+    with pytest.raises(Killed):
+        a.copy.step(store_unchanged=True)
+    a.restart()
+    assert agreed([a, b], ROWS) == [("x",), ("y",)]
+    assert len(a.signed()) == 2
+
+
+def test_a_migration_is_noticed_although_the_store_is_unchanged(tmp_path):
+    a, b = adopted(tmp_path, TABLES)
+    for device in (a, b):
+        device.do("ALTER TABLE u ADD COLUMN c")
+    a.do("INSERT INTO u VALUES ('k', 'y', 'z')")
+    assert a.copy.step(store_unchanged=True).more
+    assert agreed([a, b], "SELECT c FROM u") == [("z",)]
+
+
+def test_only_changes_to_a_files_tables_count_as_news_for_it(tmp_path):
+    (a,) = adopted(tmp_path, TABLES, count=1)
+    engine = a.bench.engine
+    engine.register_table(TableSpec("other", "plain", {"id": "TEXT"}, {"a": "TEXT"}))
+    before = engine.context.file_changes
+    engine.write([LocalChange("other", "plain", {"id": "k"}, {"a": "x"})])
+    assert engine.context.file_changes == before
+    engine.write([LocalChange("main", "u", {"id": "k"}, {"a": "x"})])
+    assert engine.context.file_changes == before + 1
+
+
+async def test_a_put_runs_rounds_only_for_a_table_that_a_file_may_have(tmp_path, monkeypatch):
+    rounds, step = [], WorkingCopy.step
+    monkeypatch.setattr(WorkingCopy, "step", lambda copy, **options: rounds.append(copy) or step(copy, **options))
+    async with Node(tmp_path / "n", config=loopback()):
+        pass
+    with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None)) as app:
+        app.executescript(TABLES)
+        async with open_local(Home(tmp_path / "n"), writing=True) as node:  # nothing follows the file in the background
+            await node.add_table("plain", {"id": "TEXT"}, {"a": "TEXT"})
+            await node.adopt_file(tmp_path / "app.db", schema="app")
+            rounds.clear()
+            await node.put("plain", {"id": "k"}, {"a": "x"})
+            assert rounds == []
+
+            app.execute("INSERT INTO u VALUES ('k', 'earlier')")
+            await node.put("app.u", {"id": "k"}, {"a": "later"})
+            assert app.execute("SELECT a FROM u").fetchall() == [("later",)]
+
+            app.execute("CREATE TABLE new (id TEXT PRIMARY KEY, a)")
+            await node.put("app.new", {"id": "k"}, {"a": "x"})
+            assert app.execute("SELECT a FROM new").fetchall() == [("x",)]
