@@ -39,6 +39,15 @@ def is_whole(state: RowState, columns: Iterable[str]) -> bool:
     return any(rank is not None and rank[SITE_OF_RANK] == deleter for rank in (state.upsert, *state.columns.values()))
 
 
+def was_reinserted(tx: Tx, table_no: int, key: bytes, state: RowState) -> bool:
+    """Return whether the log shows that a row's deleter wrote it again. Later edits may have replaced all of that."""
+    tombstone = state.tombstone
+    return tombstone is not None and any(
+        event.rank > tombstone and event.site == tombstone[SITE_OF_RANK]
+        for _, event in event_log.of_row(tx, table_no, key)
+    )
+
+
 def needs_delete_first(state: RowState, site: bytes) -> bool:
     """Return whether `site` must sign a delete before it inserts this key, so that peers see an insert, not an edit."""
     return state.exists or state.tombstone is None or state.tombstone[SITE_OF_RANK] != site

@@ -15,7 +15,7 @@ from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import quote
-from meshnode.store.tables.whole_rows import is_whole
+from meshnode.store.tables.whole_rows import is_whole, was_reinserted
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,8 @@ def _with_cells(tx: Tx, table: BoundTable, key_bytes: bytes, state: RowState) ->
     row = tx.execute(_select(table.text, names, tuple(key)), tuple(key.values())).fetchone() if state.exists else None
     if row is None:
         return StoreRow(state, key, whole=False)
-    return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, is_whole(state, table.app.columns))
+    whole = is_whole(state, table.app.columns) or was_reinserted(tx, table.no, key_bytes, state)
+    return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, whole)
 
 
 def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
