@@ -100,7 +100,8 @@ class Preparation:
             return Wait.NONE  # the store has merged everything that this file has ever shown
         matching = (table for table in session.tables if session.bindings[table.no].scan is Scan.MATCH)
         tables = [table for table in matching if app_file.has_rows(db, table.app)]
-        if tables and session.state.awaits_peer and not session.host.caught_up():
+        has_writes = bool(tables) or (session.is_matching and bool(app_file.noted_tables(db, 0)))  # deletes, too
+        if has_writes and session.state.awaits_peer and not session.host.caught_up():
             return Wait.PEER
         if session.state.existing is Existing.NEW and (unshared := session.run(partial(_unshared, tables))):
             return (
