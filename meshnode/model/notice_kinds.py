@@ -33,6 +33,7 @@ _ROWS: Final = {
     "history-incomplete",
     "mended",
     "partial",
+    "renumbered",
     "replaced",
     "resurrected",
     "schema-drift",

@@ -169,7 +169,7 @@ class Device:
 
     def resolve(self, conflict, *, first):
         session = self.copy.session
-        session.run(lambda workspace: resolution.resolve(workspace, conflict, session.blocks, prefer_first=first))
+        session.run(lambda workspace: resolution.resolve(workspace, conflict, prefer_first=first))
         self.settle()
 
 

@@ -20,7 +20,9 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import RowId
 
 VALUE: Final = "value"
-"""The kind of conflict in which one of two values lost. The other kinds say why a row is hidden or invalid."""
+"""The kind of conflict in which one of two values lost."""
+CYCLE: Final = "cycle"
+"""The kind in which two moves made a row its own ancestor. The other kinds say why a row is hidden or invalid."""
 
 _CLOSED_KEPT: Final = 10_000
 _INACTIVE, _ACTIVE, _AWAITS_REPAIR = range(3)
@@ -68,9 +70,14 @@ class FileConflict(NamedTuple):
 
 def keep_value(tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int) -> None:
     """Record that only one of two concurrent values could be kept."""
-    conflict_id = _id(tx, row, VALUE, column, ours.value, theirs.rank)
+    add(tx, row, Detail(VALUE, ours, theirs, column), now_ms, column, ours.value, theirs.rank)
+
+
+def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any) -> None:
+    """Record a conflict that hides no row, unless the row has one of this kind and identity already."""
+    conflict_id = _id(tx, row, detail.kind, *identity)
     if not _select(tx, "id = ?", conflict_id):
-        _save(tx, conflict_id, row, Status.OPEN, _INACTIVE, now_ms, Detail(VALUE, ours, theirs, column))
+        _save(tx, conflict_id, row, Status.OPEN, _INACTIVE, now_ms, detail)
 
 
 def set_problem(
@@ -108,6 +115,17 @@ def save(tx: Tx, conflict: FileConflict) -> None:
 def get(tx: Tx, conflict_id: bytes) -> FileConflict | None:
     """Return the conflict with this ID, or None."""
     return next(iter(_select(tx, "id = ?", conflict_id)), None)
+
+
+def of_row(tx: Tx, row: RowId) -> list[FileConflict]:
+    """Return a row's conflicts, closed ones too."""
+    return _select(tx, "table_no = ? AND key = ?", *row)
+
+
+def undecided(tx: Tx, table_no: int, kind: str) -> list[FileConflict]:
+    """Return a table's open and acknowledged conflicts of one kind."""
+    found = _select(tx, "table_no = ? AND status <> 'resolved' AND instr(detail, ?)", table_no, _encode(kind))
+    return [each for each in found if each.detail.kind == kind]
 
 
 def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:

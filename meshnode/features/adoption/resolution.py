@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
-
 from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.id_blocks import IdBlocks
-from meshnode.features.adoption.file.tables import Reference, Values, differing
+from meshnode.features.adoption.file.tables import Values, differing
 from meshnode.features.adoption.file_conflicts import Detail, FileConflict
-from meshnode.features.adoption.sync import base_rows, limits, references, repairs, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
+from meshnode.features.adoption.sync import base_rows, cycles, limits, moves, repairs, store_rows
+from meshnode.features.adoption.sync.affected_rows import missing_parents
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
-from meshnode.features.adoption.sync.visibility import Visibility
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.store.log import event_log
 from meshnode.store.tables import pending_rows, whole_rows
-from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
 
-def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, prefer_first: bool) -> Event | None:
+def resolve(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool) -> Event | None:
     """Make one side of a conflict current. Return the last event that this took, if any."""
     detail, row = conflict.detail, conflict.row
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
@@ -34,10 +29,12 @@ def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, p
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
         changes = write_version(workspace, row, value if detail.column is None else {detail.column: value})
+    elif detail.kind == file_conflicts.CYCLE:
+        changes = cycles.undo_move(workspace, conflict, first=not prefer_first)
     elif base is None:
         pass
     elif detail.kind == Hidden.SAME_ID:
-        changes = _renumber(workspace, table, base, blocks)
+        changes = _renumber(workspace, table, row)
     elif detail.kind == Hidden.UNIQUE:
         changes = _swap(workspace, table, conflict) if prefer_first else []
     elif detail.kind == Hidden.INVALID:
@@ -47,8 +44,10 @@ def resolve(workspace: Workspace, conflict: FileConflict, blocks: IdBlocks, *, p
     elif detail.kind == Hidden.INCOMPLETE:
         changes = repairs.restore_row(workspace, table, row[1], base)
     else:
-        changes = _restore_parents(workspace, table, base)
-    file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
+        changes = _restore_parents(workspace, row, base)
+    # Other rows may keep a chosen row hidden, so its conflict ends only with the checkout that shows it.
+    if not (changes and prefer_first and detail.kind in (Hidden.UNIQUE, Hidden.ORPHAN)):
+        file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
     return sign_now(workspace, changes)
 
 
@@ -112,12 +111,19 @@ def _make_valid(
     raise UsageError(f"the row has no valid version ({base.problem}): correct it with `meshnode put`")
 
 
-def _restore_parents(workspace: Workspace, table: BoundTable, base: BaseRow) -> list[LocalChange]:
+def _restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[LocalChange]:
+    """Return the changes that give an orphan its ancestors back, or lead it to their new keys."""
     changes: list[LocalChange] = []
-    seen, todo = set[RowId](), [(table, base)]
+    seen, todo, followed = set[RowId](), [(row, base)], dict[RowId, Values]()
     while todo:
-        table, base = todo.pop()
-        for reference in Visibility(workspace, {}).missing_parents(table, base):
+        row, base = todo.pop()
+        table = workspace.tables[row[0]]
+        for reference in missing_parents(workspace, row, base):
+            if moved := repairs.moved_parent(workspace, reference, base):
+                cells = {**followed.get(row, {}), **moves.pointing_to(workspace, table, reference, moved)}
+                if moves.move_if_safe(workspace, {row: cells}):  # otherwise the old key comes back
+                    followed[row] = cells
+                    continue
             parents, key = workspace.parent_table(reference), repairs.parent_key(workspace, reference, base.own)
             stored = None if key is None else store_rows.load(workspace.tx, parents, key)
             if key is None or stored is None:
@@ -136,52 +142,19 @@ def _restore_parents(workspace: Workspace, table: BoundTable, base: BaseRow) -> 
                 raise UsageError(
                     f"the row that this one refers to in {parents.text!r} is hidden: resolve its conflict first"
                 )
-            todo += [(parents, parent)] if parent is not None else []
-    return changes
+            todo += [((parents.no, key), parent)] if parent is not None else []
+    return [*changes, *_move(workspace, followed)]
 
 
-def _renumber(workspace: Workspace, table: BoundTable, base: BaseRow, blocks: IdBlocks) -> list[LocalChange]:
-    """Give a row an id from a block that the application has not started, and make its children follow."""
-    column = table.key_names[0]
-    (largest,) = workspace.tx.execute(f"SELECT max({quote(column)}) FROM {quote(table.text)}").fetchone()  # noqa: S608
-    return list(_move(workspace, table, base, {column: blocks.next_block(blocks.next_block(largest))}))
+def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:
+    new_id = next(moves.unused_ids(workspace, table), None)
+    if new_id is None:
+        raise UsageError(f"table {table.app.name!r} has no ids left: change the id of the visible row")
+    return _move(workspace, {row: {table.key_names[0]: new_id}})
 
 
-def _move(workspace: Workspace, table: BoundTable, base: BaseRow, changed: Values) -> Iterator[LocalChange]:
-    """Yield the changes that give a row other values, with those for its children if its key is among them."""
-    old = base.values
-    if changed.keys().isdisjoint(table.key_names):
-        yield table.change(old, changed)
-        return
-    new, own_children = {**old, **changed}, []
-    for child_table, reference, child in _children(workspace, table, base):
-        moved: dict[str, Any] = dict(zip(reference.columns, map(new.get, reference.parent_columns), strict=True))
-        moved[reference.cell] = references.encode(reference, moved, workspace.token_of(reference, base))
-        if child_table is table and child.values == old:
-            new.update(moved)
-        else:
-            own_children.append((child_table, child, moved))
-    yield table.change(old, None)
-    yield from create_row(workspace, table, None, new, _cells(table, new))
-    for each in own_children:
-        yield from _move(workspace, *each)
-
-
-def _children(
-    workspace: Workspace, table: BoundTable, parent: BaseRow
-) -> Iterator[tuple[BoundTable, Reference, BaseRow]]:
-    claim = table.app.uniques[0].claim(table.app.key_of(parent.values)) or b""
-    for _, row in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
-        child_table, child = workspace.tables.get(row[0]), base_rows.get(workspace.tx, row)
-        if child_table is None or child is None:
-            continue
-        for reference in child_table.app.references:
-            refers = (
-                workspace.parent_table(reference) is table
-                and reference.target.claim(reference.wanted(child.values)) == claim
-            )
-            if refers and references.decode(reference, child.values) == workspace.token_of(reference, parent):
-                yield child_table, reference, child
+def _move(workspace: Workspace, wanted: dict[RowId, Values]) -> list[LocalChange]:
+    return [change for changes in moves.move(workspace, wanted).values() for change in changes]
 
 
 def _cells(table: BoundTable, values: Values) -> Values:

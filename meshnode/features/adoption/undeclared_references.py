@@ -13,7 +13,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode.codec import cbor
 from meshnode.features.adoption import file_conflicts, questions
 from meshnode.features.adoption.file.tables import differing
 from meshnode.features.adoption.file.undeclared import Suspects, ValueSets
@@ -25,6 +24,7 @@ from meshnode.features.adoption.sync.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
+from meshnode.store.tables.queries import key_of
 
 
 def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> None:
@@ -44,13 +44,12 @@ def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edi
 
 
 def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
-    """Return the keys of the rows that a plan hides, and of the hidden rows that its new values may refer to."""
+    """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to."""
     rows = set(plan.hidden)
     if plan.edits and (active := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}
         for row in (each for each in active if each[0] in workspace.tables and each not in plan.provisional):
-            key: Any = cbor.load_untrusted(row[1])  # validated when it was stored
-            if key.get(workspace.tables[row[0]].key_names[0]) in written:
+            if key_of(row[1]).get(workspace.tables[row[0]].key_names[0]) in written:
                 rows.add(row)
     keys: dict[str, set[Any]] = defaultdict(set)
     for row in rows:
@@ -58,6 +57,10 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
         # An incomplete row was deleted by an application, which has dealt with its references.
         if len(table.key) == 1 and base is not None and base.hidden not in (Hidden.NO, Hidden.INCOMPLETE):
             keys[table.name].update(table.key_of(base.view))
+    for table_no, encoded in plan.moved:
+        table, old_key = workspace.tables[table_no].app, key_of(encoded)
+        if len(table.key) == 1:
+            keys[table.name].update(table.key_of(old_key))
     return dict(keys)
 
 

@@ -243,10 +243,14 @@ def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str,
         recorded_ms=found.recorded_ms,
         change=found.change,
         kind=found.detail.kind,
-        detail=found.detail.text if found.active else "",
+        detail=found.detail.text if found.active or _is_cycle(found) else "",
         content_id=versions.content_id_of(key),
         preferred=site_text(found.detail.first.site) if chosen else None,
     )
+
+
+def _is_cycle(found: FileConflict) -> bool:
+    return found.detail.kind == file_conflicts.CYCLE and found.status is not Status.RESOLVED
 
 
 def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
@@ -263,6 +267,8 @@ def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
     ours, theirs = file_sides(tx, found)
     if found.detail.kind == versions.KIND:  # the first side is the preferred one
         return "neither" if found.status is Status.OPEN else "ours" if ours is found.detail.first else "theirs", None
+    if found.detail.kind == file_conflicts.CYCLE:
+        return "neither", None
     if found.active or found.detail.kind != file_conflicts.VALUE:
         return "ours" if (ours is found.detail.second) is found.active else "theirs", None
     sides = Side(ours.rank, ours.value), Side(theirs.rank, theirs.value)

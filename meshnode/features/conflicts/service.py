@@ -96,7 +96,7 @@ def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> Con
         return replace(receipt, status=Status.RESOLVED.value, content_id=content_id_of(conflict))
 
 
-def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, session: Session) -> Event | None:
+def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
     found = _find_conflict(workspace.tx, conflict_id.hex())
     assert isinstance(found, FileConflict)
     _check_open(found)
@@ -106,7 +106,7 @@ def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, sess
     prefer_first = site == first
     if first == second and found.detail.kind == file_conflicts.VALUE:  # one device wrote both: take the one that lost
         prefer_first = file_visible_side(workspace.tx, found)[0] != "ours"
-    return resolution.resolve(workspace, found, session.blocks, prefer_first=prefer_first)
+    return resolution.resolve(workspace, found, prefer_first=prefer_first)
 
 
 def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:

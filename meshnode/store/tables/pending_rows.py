@@ -19,6 +19,14 @@ ALONE: Final = b""
 """The changeset of a row that may be checked out by itself."""
 
 
+def by_table(rows: Iterable[RowId]) -> dict[int, list[bytes]]:
+    """Return the keys of these rows, by table."""
+    keys: dict[int, list[bytes]] = {}
+    for table_no, key in rows:
+        keys.setdefault(table_no, []).append(key)
+    return keys
+
+
 def adopted_tables(tx: Tx) -> frozenset[int]:
     """Return the numbers of the tables that an adopted file shows."""
     return frozenset(no for (no,) in tx.execute("SELECT table_no FROM meshnode_file_tables"))

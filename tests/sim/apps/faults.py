@@ -13,9 +13,8 @@ from meshnode.features.adoption import file_conflicts, resolution
 from meshnode.features.adoption.file import checkout_schema, writer
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.sync import base_rows, checkout, signing
+from meshnode.features.adoption.sync import base_rows, checkout, signing, visibility
 from meshnode.features.adoption.sync.base_rows import Action
-from meshnode.features.adoption.sync.visibility import Visibility
 from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.model import event
 from meshnode.model.conflict import Status
@@ -88,7 +87,7 @@ def column_taken_for_unique() -> Patch:
 
 def birth_tokens_ignored() -> Patch:
     """A child belongs to any row with its parent's id."""
-    return patch.object(Visibility, "_is_meant", lambda *_: True)
+    return patch.object(visibility, "_with_token", lambda rows, *_: rows)
 
 
 def versions_not_checked() -> Patch:

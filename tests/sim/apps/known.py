@@ -43,11 +43,6 @@ def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool
     return _may_be_duplicate(mesh, finding) and _did(mesh, *LOSE_STORE)
 
 
-def chosen_row_stays_hidden(_mesh: Mesh, finding: Finding) -> bool:
-    """Choosing an orphan closes its conflict even if the parent that comes back is hidden, and so the orphan too."""
-    return finding.checker == "conflicts_resolve" and bool(finding.write) and _kind(finding) == "orphan"
-
-
 def _may_be_duplicate(mesh: Mesh, finding: Finding) -> bool:
     """Return whether an old value or an orphan is explained by a second copy of a row with an integer key."""
     if finding.checker == "nothing_returns" and finding.write is not None:
@@ -68,5 +63,4 @@ KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     conflict_lost_with_the_store,
     deleted_row_lacks_values,
     rows_duplicated_after_losing_the_store,
-    chosen_row_stays_hidden,
 )

@@ -39,6 +39,21 @@ async def delete_while_a_rebuilt_store_waits_for_a_peer(mesh):
     await mesh.execute(b, "UPDATE t0 SET a = 'v3' WHERE id = 1")
 
 
+async def last_row_deleted_while_a_rebuilt_store_waits(mesh):
+    a, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut", "rebuild")
+    await mesh.execute(a, "DELETE FROM t0")
+
+
+async def orphan_whose_parent_would_be_hidden(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES (1, 'v1', 'x')")
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
+    await mesh.execute(a, "DELETE FROM t0", "INSERT INTO t0 (tag, u) VALUES ('v3', 'x')")
+
+
 async def rebuild_while_the_file_is_released(mesh):
     a, b = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
@@ -72,6 +87,19 @@ async def revert_of_an_id_that_a_hidden_row_has_too(mesh):
     assert [row["tag"] for row in mesh.rows(a)["t0"]] == ["v2"]
 
 
+async def edit_of_a_reinserted_row(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync")
+    await mesh.execute(a, "DELETE FROM t0")
+    await act(mesh, a, "sync")
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v2')")
+    await act(mesh, a, "sync")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3', lo = 1, hi = 2")
+    await act(mesh, a, "sync")
+    assert mesh.rows(a)["t0"]
+
+
 @pytest.mark.parametrize(
     "script",
     [
@@ -80,6 +108,7 @@ async def revert_of_an_id_that_a_hidden_row_has_too(mesh):
         release_with_the_only_copy_of_a_value,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,
+        edit_of_a_reinserted_row,
     ],
 )
 def test_a_history_with_text_keys_passes(script):
@@ -91,6 +120,8 @@ def test_a_history_with_text_keys_passes(script):
     "script",
     [
         revert_of_an_id_that_a_hidden_row_has_too,
+        last_row_deleted_while_a_rebuilt_store_waits,
+        orphan_whose_parent_would_be_hidden,
         revert_of_an_id_whose_other_row_waits_for_a_migration,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,

@@ -79,14 +79,6 @@ async def conflict_with_content_that_peers_replaced(mesh):
     await act(mesh, c, "compact")
 
 
-async def chosen_row_stays_hidden(mesh):
-    a, b, _ = mesh.members
-    await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES (1, 'v1', 'x')")
-    await act(mesh, b, "sync", "cut")
-    await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
-    await mesh.execute(a, "DELETE FROM t0", "INSERT INTO t0 (tag, u) VALUES ('v3', 'x')")
-
-
 @pytest.mark.parametrize("name", [each.__name__ for each in KNOWN])
 def test_the_failure_still_occurs(name):
     outcome = play(globals()[name], devices=3)

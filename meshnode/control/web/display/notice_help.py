@@ -71,6 +71,9 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
     "schema-drift": NoticeHelp("Peers write columns that are missing here", "Add the columns here: see Tables."),
     "schema-limit": NoticeHelp("A table definition exceeds a limit", "Add the table on each device that needs it."),
+    "renumbered": NoticeHelp(
+        "A new row got another id", "Another device had used its id. Correct it wherever you have written it down."
+    ),
     "replaced": NoticeHelp(
         "A file got the mesh's rows", "Delete its backup once you are sure that you do not need it."
     ),

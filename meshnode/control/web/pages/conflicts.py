@@ -33,6 +33,7 @@ _SUBJECTS: Final = {  # the kinds of conflict that are not about concurrent writ
     "orphan": "missing parent row",
     "incomplete": "edited and deleted",
     "invalid": "invalid row",
+    "cycle": "moved into each other",
 }
 
 

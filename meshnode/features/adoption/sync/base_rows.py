@@ -56,6 +56,7 @@ class Unsigned(msgspec.Struct, array_like=True):
 class Role(IntEnum):
     """How a row relates to a claim, which is a unique value in encoded form."""
 
+    ALIAS = -1  # had the claim before its references were mapped
     HOLDER = 0
     RIVAL = 1  # hidden, and needs the claim to be shown
     CHILD = 2  # refers to it
@@ -77,6 +78,8 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     problem: str = ""  # why the store's version is invalid; `values` is the last valid one unless the row is hidden
     revived: bool = False  # the row was deleted once
     outdated: list[str] = []  # columns that keep their migrated value, because the store's is from an older version
+    aliases: list[bytes] = []  # the claims that it had before its references were mapped
+    disturbed: bool = False  # while it was decided, a clash hid it for a time at least, or its key was mapped
 
     @property
     def own(self) -> Values:
@@ -123,9 +126,14 @@ def get(tx: Tx, row: RowId) -> BaseRow | None:
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, BaseRow]:
     """Return the base of each of these rows that has one."""
-    sql = "SELECT key, row FROM meshnode_base WHERE table_no = ? AND key IN ({})"
-    pages = (tx.execute(sql.format(",".join("?" * len(each))), (table_no, *each)) for each in chunks(keys))
-    return {key: unpack(row) for found in pages for key, row in found}
+    return dict(stream(tx, table_no, keys))
+
+
+def stream(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, BaseRow]]:
+    """Yield what `load` returns, without holding it all in memory."""
+    for chunk in chunks(keys):
+        sql = f"SELECT key, row FROM meshnode_base WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})"  # noqa: S608
+        yield from ((key, unpack(row)) for key, row in tx.execute(sql, (table_no, *chunk)))
 
 
 def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, BaseRow]]:
@@ -180,6 +188,16 @@ def linked(tx: Tx, table_no: int, claim: bytes, first: Role, last: Role | None =
     return [Link(Role(role), (number, key)) for role, number, key in found]
 
 
+def linked_to_any(tx: Tx, table_no: int, claims: Sequence[bytes], first: Role, last: Role) -> Iterator[RowId]:
+    """Yield the rows that have one of a range of roles for any of these claims."""
+    for chunk in chunks(claims):
+        yield from tx.execute(
+            "SELECT row_table_no, row_key FROM meshnode_claims"  # noqa: S608
+            f" WHERE table_no = ? AND claim IN ({','.join('?' * len(chunk))}) AND role BETWEEN ? AND ?",
+            (table_no, *chunk, first.value, last.value),
+        )
+
+
 def rows_with(tx: Tx, table_no: int, claim: bytes | None, role: Role) -> list[tuple[bytes, BaseRow]]:
     """Return the keys and base rows of one table that have this role for a claim."""
     found = tx.execute(
@@ -198,7 +216,7 @@ def holder(tx: Tx, table_no: int, claim: bytes | None) -> tuple[bytes, BaseRow] 
 
 def _linking(base: BaseRow) -> tuple[object, ...]:
     """Return the fields that `_links` reads."""
-    return base.claims, base.parents, base.hidden, base.rival
+    return base.claims, base.aliases, base.parents, base.hidden, base.rival
 
 
 def count_shown(tx: Tx, table_no: int) -> int:
@@ -212,6 +230,7 @@ def _links(row: RowId, base: BaseRow | None) -> Iterator[tuple[int, bytes, int]]
         return
     role = Role.RIVAL if base.hidden else Role.HOLDER
     yield from ((row[0], claim, role.value) for claim in base.claims)
+    yield from ((row[0], claim, Role.ALIAS.value) for claim in base.aliases)
     yield from ((table_no, claim, Role.CHILD.value) for table_no, claim in base.parents)
     if base.hidden is Hidden.DUPLICATE and base.rival is not None:
         yield row[0], base.rival, Role.DUPLICATE.value

@@ -16,15 +16,17 @@ from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
 from meshnode.features.adoption.migrations.created_tables import TableWaits
-from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync import base_rows, cycles, store_rows, visibility
+from meshnode.features.adoption.sync.affected_rows import AffectedRows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.batches import next_batch
 from meshnode.features.adoption.sync.edits import FileEdits
+from meshnode.features.adoption.sync.incoming import Incoming
 from meshnode.features.adoption.sync.repairs import Repairs, parent_key
-from meshnode.features.adoption.sync.visibility import Visibility
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Status
 from meshnode.model.tokens import without_internal
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.pending_rows import OF_FILE, RowId
@@ -52,55 +54,51 @@ class Plan:
     unmigrated: set[int] = field(default_factory=set)  # tables with rows that wait until the file is migrated
     awaited: set[str] = field(default_factory=set)  # the missing tables for which other rows wait
     hidden: list[RowId] = field(default_factory=list)  # the rows that it hides, and that were not hidden before
+    moved: list[RowId] = field(default_factory=list)  # the rows to which it gives other keys
     provisional: set[RowId] = field(default_factory=set)  # hidden rows whose parents may be in a later batch
 
 
 def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits) -> Plan:
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
-    tx, batch = workspace.tx, next_batch(workspace, tables)
-    visibility = Visibility(workspace, rejected)
-    repairs = Repairs(workspace, visibility.before)
+    tx = workspace.tx
+    _queue_rows_hidden_by_older_rules(tx)
+    batch, incoming, affected = next_batch(workspace, tables), Incoming(workspace, rejected), AffectedRows(workspace)
+    repairs = Repairs(workspace, affected.before)
     rows = list(
         dict.fromkeys([*batch.rows, *(row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables)])
     )
-    after: dict[RowId, BaseRow | None] = {}
     while rows:
-        visibility.update(rows)
-        after = {row: base_rows.get(tx, row) for row in visibility.before}
-        for row, base in after.items():
-            if base is not None and base.hidden is Hidden.ORPHAN:
-                repairs.restore_parents(row, base, visibility.missing_parents(workspace.tables[row[0]], base))
-            if base is not None and base.problem and base.hidden is not Hidden.INVALID:
-                repairs.make_valid(row, base)
-            repairs.finish_rename(row)
-        changes = repairs.take()
+        affected.update(incoming.take(rows))
+        changes = repairs.find(affected.verdicts)
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)
-    edits = FileEdits(workspace, visibility.before, after)
+    edits = FileEdits(workspace, affected.before, affected.after)
     result = Plan(edits.all(), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed))
-    result.unmigrated, result.awaited = visibility.unmigrated, tables.awaited
-    undo = ((row, visibility.before[row]) for row in edits.rows)
+    result.unmigrated, result.awaited, result.moved = incoming.unmigrated, tables.awaited, repairs.moved
+    undo = ((row, affected.before[row]) for row in edits.rows)
     tx.executemany(
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
     )
-    _record_hidden(workspace, visibility, after, repairs.postponed, result)
+    _record_hidden(workspace, affected, repairs.postponed, result)
+    cycles.record(workspace, affected.before, affected.after)
     return result
 
 
-def _record_hidden(
-    workspace: Workspace,
-    visibility: Visibility,
-    after: Mapping[RowId, BaseRow | None],
-    postponed: Collection[RowId],
-    result: Plan,
-) -> None:
+def _queue_rows_hidden_by_older_rules(tx: Tx) -> None:
+    """Decide hidden rows again after an upgrade, so that all devices come to hide the same ones."""
+    if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
+        pending_rows.add(tx, file_conflicts.active_rows(tx))
+        meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
+
+
+def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Collection[RowId], result: Plan) -> None:
     """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan."""
     tx = workspace.tx
-    any_active = bool(after) and file_conflicts.any_active(tx)
-    for row, base in after.items():
-        before, detail = visibility.before[row], None
+    any_active = bool(affected.after) and file_conflicts.any_active(tx)
+    for row, base in affected.after.items():
+        before, detail = affected.before[row], None
         if base is not None and (base.hidden or base.problem or base.outdated):
-            detail = describe(workspace, row, base, visibility.missing_parents(workspace.tables[row[0]], base))
+            detail = describe(workspace, row, base, affected.verdicts[row].missing)
             if base.hidden is Hidden.ORPHAN and (before is None or before.hidden) and result.more:
                 result.provisional.add(row)
             elif base.hidden and (before is None or before.hidden is not base.hidden):

@@ -1,32 +1,46 @@
-"""The automatic repairs: a row that edits made invalid, a deleted parent that a child needs, and a missed rename.
+"""The automatic repairs, which bring back a row that concurrent changes would hide.
 
-One device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything that
-the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
+| A row                               | Is repaired by              | Which                                    |
+|-------------------------------------|-----------------------------|------------------------------------------|
+| Refers to a key that has changed    | The reference's author      | Makes it refer to the new key            |
+| Refers to a deleted parent          | The reference's author      | Restores the parent                      |
+| Has the id of an older row          | Its author                  | Gives it a new id                        |
+| Is invalid after two valid edits    | The later edit's author     | Writes its own version of what is checked |
+| Has a value under a column's old name | The value's author        | Writes it under the new name             |
+
+So one device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything
+that the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Any, Final
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import limits, references, store_rows
+from meshnode.features.adoption.sync import key_changes, limits, moves, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
-from meshnode.store.log import watermarks
+from meshnode.store.log import event_log, watermarks
 from meshnode.store.tables import deleted_values, token_keys, whole_rows
 from meshnode.store.tables.pending_rows import RowId
+
+RENUMBERED: Final = "renumbered"
+"""The notice kind for a row that got a new id, because another device had used its own."""
 
 
 class MissingValuesError(UsageError):
@@ -38,18 +52,94 @@ class Repairs:
 
     def __init__(self, workspace: Workspace, before: Mapping[RowId, BaseRow | None]) -> None:
         self.postponed: set[RowId] = set()  # the rows whose repair is this device's task, but must wait
+        self.moved: list[RowId] = []  # the rows that have lost their keys
         self._workspace = workspace
         self._before = before
         self._repaired: set[RowId] = set()
         self._changes: dict[RowId, list[LocalChange]] = {}
+        self._followed: set[tuple[RowId, str]] = set()  # by row and reference; keys can be swapped, so only once
+        self._next_ids: dict[int, Iterator[int]] = {}
 
-    def take(self) -> dict[RowId, list[LocalChange]]:
-        """Return the changes collected since the last call."""
-        changes, self._changes = self._changes, {}
-        self._repaired.update(changes)
+    def find(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
+        """Return the next changes to sign, by row."""
+        changes = self._move(verdicts)  # on their own, because other repairs might write to the old keys
+        if not changes:
+            for row, verdict in verdicts.items():
+                base = verdict.base
+                if base.hidden is Hidden.ORPHAN:
+                    self._restore_parents(row, base, verdict.missing)
+                if base.problem and base.hidden is not Hidden.INVALID:
+                    self._make_valid(row, base)
+                self._finish_rename(row)
+            changes, self._changes = self._changes, {}
+            self._repaired.update(changes)
         return changes
 
-    def make_valid(self, row: RowId, base: BaseRow) -> None:
+    def _move(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
+        """Return the changes for the rows that get a new id, or follow their parents to new keys."""
+        workspace, wanted, notices = self._workspace, dict[RowId, Values](), dict[RowId, str]()
+        renamed = self._renamed(verdicts) if any(each.unmet for each in verdicts.values()) else {}
+        for row, (base, unmet) in verdicts.items():
+            for reference in unmet:
+                if cells := self._follow(row, base, reference, renamed):
+                    wanted.setdefault(row, {}).update(cells)
+            if base.hidden is Hidden.SAME_ID and (new_id := self._new_id(row, base)) is not None:
+                column = workspace.tables[row[0]].key_names[0]
+                wanted.setdefault(row, {})[column] = new_id
+                notices[row] = f"another device had used id {base.values[column]}, so this one's row now has {new_id}"
+        changes = moves.move_if_safe(workspace, wanted)
+        for row in filter(changes.get, notices):
+            workspace.notice(RENUMBERED, workspace.tables[row[0]], notices[row])
+        self.moved += moves.old_keys(changes)
+        return changes
+
+    def _renamed(self, verdicts: Mapping[RowId, Verdict]) -> dict[tuple[int, bytes], Values]:
+        """Return the rows that have given up unique values in this checkout, by those values."""
+        return {
+            (row[0], claim): new.own
+            for row, (new, _) in verdicts.items()
+            if (old := self._before[row]) and not (old.hidden or old.mapped or new.hidden in UNFIT)
+            for claim in set(old.claims) - {*new.claims, *new.aliases}
+        }
+
+    def _follow(
+        self, row: RowId, base: BaseRow, reference: Reference, renamed: Mapping[tuple[int, bytes], Values]
+    ) -> Values:
+        """Return the cells that lead to a parent's new key, if this device made the row refer to the old one."""
+        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        if (row, reference.cell) in self._followed:
+            return {}
+        claim = reference.target.claim(reference.wanted(base.own)) or b""
+        parent = renamed.get((workspace.parent_table(reference).no, claim)) or moved_parent(workspace, reference, base)
+        if parent is None or None in map(parent.get, reference.parent_columns):
+            return {}
+        if not self._wrote(row, reference) or not self._can_repair(row, None):
+            return {}
+        self._followed.add((row, reference.cell))
+        return moves.pointing_to(workspace, table, reference, parent)
+
+    def _new_id(self, row: RowId, base: BaseRow) -> int | None:
+        """Return a new id for a row that this device inserted, if the old one was merely the next number."""
+        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        column, token = table.key_names
+        if row in self._repaired or base.values[token] < 0 or column in table.app.checked:
+            return None
+        events = event_log.of_row(workspace.tx, *row)
+        if not any(event.site == workspace.context.site for _, event in islice(events, 1)):
+            return None
+        if not _is_counted(workspace, table, base.values[column]) or not self._can_repair(row, None):
+            return None
+        self._repaired.add(row)
+        if table.no not in self._next_ids:
+            self._next_ids[table.no] = moves.unused_ids(workspace, table)
+        return next(self._next_ids[table.no], None)
+
+    def _wrote(self, row: RowId, reference: Reference) -> bool:
+        stored = store_rows.load(self._workspace.tx, self._workspace.tables[row[0]], row[1])
+        rank = b"" if stored is None else stored.newest((*reference.columns, reference.cell))
+        return rank[SITE_OF_RANK] == self._workspace.context.site
+
+    def _make_valid(self, row: RowId, base: BaseRow) -> None:
         """Restore the file's valid version of a row, if this device made the latest of the edits that broke it."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         stored = store_rows.load(workspace.tx, table, row[1])
@@ -61,11 +151,10 @@ class Repairs:
             for name in differing(cells, stored.values, without_internal(cells)):
                 self._displace(row, name, cells[name], Version(stored.newest([name]), stored.values.get(name)))
 
-    def restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
+    def _restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
         """Bring back the deleted parents of a row, if this device made it refer to them."""
         workspace, site = self._workspace, self._workspace.context.site
-        stored = store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
-        if stored is None or any(reference.on_delete == "CASCADE" for reference in missing):
+        if any(reference.on_delete == "CASCADE" for reference in missing):
             return
         for reference in missing:
             table, key = workspace.parent_table(reference), parent_key(workspace, reference, base.own)
@@ -73,8 +162,13 @@ class Repairs:
             if key is None or parent is None or parent.whole or parent.state.tombstone is None:
                 continue
             tombstone, parent_row = parent.state.tombstone, (table.no, key)
-            ours = stored.newest((*reference.columns, reference.cell))[SITE_OF_RANK] == site != tombstone[SITE_OF_RANK]
-            if not ours or parent_row in self._repaired or parent_row in self._changes:
+            ours = tombstone[SITE_OF_RANK] != site and self._wrote(row, reference)
+            if (
+                not ours
+                or moved_parent(workspace, reference, base)
+                or parent_row in self._repaired
+                or parent_row in self._changes
+            ):
                 continue
             if not self._can_repair(row, (table.no, tombstone)):
                 continue
@@ -86,7 +180,7 @@ class Repairs:
                 self._changes[parent_row] = changes
                 self._displace(parent_row, None, without_internal(changes[-1].columns or {}), Version(tombstone, None))
 
-    def finish_rename(self, row: RowId) -> None:
+    def _finish_rename(self, row: RowId) -> None:
         """Write this device's values under their columns' new names, in a row that the migration did not see."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         renamed = workspace.bindings[table.no].renamed
@@ -116,6 +210,23 @@ class Repairs:
         workspace = self._workspace
         ours = Version.local(workspace.context.site, workspace.now_ms, value)
         file_conflicts.keep_value(workspace.tx, row, column, ours, displaced, workspace.now_ms)
+
+
+def _is_counted(workspace: Workspace, table: BoundTable, row_id: int) -> bool:
+    """Return whether an id is one of a sequence. One that stands alone may mean something, like a product code."""
+    neighbors = (each for each in (row_id - 1, row_id + 1) if -LAST_ID <= each <= LAST_ID)
+    return any(token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], each) for each in neighbors)
+
+
+def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> Values | None:
+    """Return the row that a reference names, if its key has changed since."""
+    table, key = workspace.parent_table(reference), parent_key(workspace, reference, child.own)
+    old = None if key is None else store_rows.load(workspace.tx, table, key)
+    if key is None or old is None or old.whole:
+        return None
+    new_key = key_changes.trace(workspace, table, key)
+    new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
+    return new.values if new is not None and new.whole else None
 
 
 def carry_over(workspace: Workspace, table: BoundTable, stored: StoreRow) -> Values:

@@ -1,330 +1,379 @@
-"""Decide which rows a file shows, so that its constraints hold (docs/working-copies.md).
+"""Decide which rows a file shows, so that its constraints hold. `decide` reads no database and changes no argument.
 
-The result depends only on the store's state, so it is the same on every device. Each changed row is decided again, and
-then each row that depends on it, until nothing changes. Only base rows are written here.
+Rows that were valid on their own devices may not be valid together. Two things hide one:
+
+- A *clash*: a row that comes earlier in `_in_order` has one of its unique values. If the two are equal apart from
+  their keys, the loser is a duplicate, and the winner stands in for it.
+- A missing parent, unless a stand-in or ON DELETE SET NULL gives the reference another value. That *maps* the row,
+  which may change its unique values, and so cause or end a clash.
+
+Tables are decided in groups, parents first, where a group is a table and all those that refer to it in a circle. Within
+a group, an attempt starts with every row shown, and only ever hides:
+
+1. Follow the references, until no more rows are hidden or mapped.
+2. Find the clashes. Hide the losers of the first stage that has any, and go back to step 1. Duplicates come first,
+   because merging two parents can make their children equal.
+
+So rows that only need each other are shown, and the order in which rows arrived plays no part.
+
+In a group that refers to itself, a winner can lose its parent later, and would leave its loser hidden for nothing. The
+attempt is then repeated, with that winner's clashes in a later stage. If it happens again, the row is undermining
+itself, like a child that displaces its own parent. From then on it comes last, and loses its clashes.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file.tables import Reference, Values, differing
-from meshnode.features.adoption.sync import base_rows, references, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
+from meshnode.features.adoption.sync import references
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.repairs import carry_over, parent_key
-from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.hlc import CLOCK_BYTES
-from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
-_MAX_CHANGES: Final = 200  # rows can outrank each other in a circle; after this many changes a row freezes and yields
-_CHANGES_AFTER_THAW: Final = 10
-_UNFIT: Final = (Hidden.DELETED, Hidden.INCOMPLETE, Hidden.INVALID)
+RULES: Final = 2
+"""Raise this when the same rows get other verdicts, or a base row stores more about them."""
+
+UNFIT: Final = (Hidden.DELETED, Hidden.INCOMPLETE, Hidden.INVALID)
+"""The reasons for hiding a row that do not depend on other rows."""
+
+_ATTEMPTS: Final = 8  # every attempt keeps the constraints, so the limit can only leave a row hidden for nothing
+_DEFERRED, _DEMOTED = 1, 2
+
+_Claim: TypeAlias = tuple[int, bytes]
 
 
-class _Parents(NamedTuple):
-    """Where a row's foreign keys lead."""
+class World(NamedTuple):
+    """Rows of one group of tables, and all that deciding them takes."""
+
+    tables: Mapping[str, BoundTable]  # by name, those outside the group too
+    group: Collection[int]
+    rows: Mapping[RowId, BaseRow]  # an unfit or unsigned one stays as it is
+    settled: Mapping[RowId, BaseRow]  # the other rows that they refer to, and the stand-ins of those
+    optional: Collection[tuple[RowId, str]] = ()  # the references, by their cells, that need no parent
+
+
+class Verdict(NamedTuple):
+    """How the file shows a row, or why it does not."""
+
+    base: BaseRow
+    unmet: list[Reference]  # the references without a parent, including those that are shown as null
+
+    @property
+    def missing(self) -> list[Reference]:
+        """The references that hide the row."""
+        return [each for each in self.unmet if None not in each.wanted(self.base.view)]
+
+
+def decide(world: World) -> dict[RowId, Verdict]:
+    """Return the verdict on each of the world's rows."""
+    rows = _connect(world)
+    for _ in range(_ATTEMPTS):
+        usurpers = [row for row in _Attempt(rows).run() if row.strikes < _DEMOTED]
+        if not usurpers:
+            break
+        for row in usurpers:
+            row.strikes += 1
+    verdicts = {row.id: row.verdict() for row in rows if not row.is_fixed}
+    return {row: verdicts.get(row) or Verdict(base, []) for row, base in world.rows.items()}
+
+
+class _Link(NamedTuple):
+    """A reference that has a value."""
+
+    reference: Reference
+    claim: _Claim
+    named: list[_Row]  # several rows may have the value
+    is_optional: bool
+
+
+class _Row:
+    """A row while it is decided."""
+
+    def __init__(self, row: RowId, table: BoundTable, base: BaseRow, *, is_fixed: bool) -> None:
+        self.id, self.table, self.base, self.own = row, table, base, base.own
+        self.is_fixed = is_fixed  # it is settled, or only the file has it
+        self.links: list[_Link] = []
+        self.children: list[_Row] = []
+        self.referred: set[str] = set()  # the columns that rows of its group may refer to
+        self.own_claims = base.claims if is_fixed else table.checks.claims(self.own)
+        # Over all attempts
+        self.strikes = 0
+        self.had = set(self.own_claims)
+        self.is_disturbed = False
+        # In the current attempt
+        self.hidden = base.hidden
+        self.rival: _Row | None = None
+        self.mapped = base.mapped
+        self.claims = self.own_claims
+        self.unmet: list[Reference] = []
+
+    @property
+    def view(self) -> Values:
+        return {**self.own, **self.mapped} if self.mapped else self.own
+
+    def update_claims(self) -> None:
+        if not self.is_fixed:
+            self.claims = self.table.checks.claims(self.view) if self.mapped else self.own_claims
+            self.had.update(self.claims)
+
+    def stand_in(self) -> _Row | None:
+        """Return this row if it is shown, or the shown row that it duplicates."""
+        row = self
+        while row.hidden is Hidden.DUPLICATE and row.rival is not None:
+            row = row.rival
+        return None if row.hidden else row
+
+    def verdict(self) -> Verdict:
+        parents = {link.claim for link in self.links}
+        for link in self.links if self.mapped else ():
+            if (claim := link.reference.target.claim(link.reference.wanted(self.view))) is not None:
+                parents.add((link.claim[0], claim))
+        base = replace(
+            self.base,
+            hidden=self.hidden,
+            rival=self.rival.id[1] if self.rival else None,
+            mapped=self.mapped,
+            claims=self.claims,
+            parents=sorted(parents),
+            aliases=sorted(self.had.difference(self.claims)),
+            disturbed=self.is_disturbed,
+        )
+        return Verdict(base, self.unmet)
+
+
+# --- References
+
+
+def _connect(world: World) -> list[_Row]:
+    """Return the rows that could be shown, each linked to the rows that its references name."""
+    tables = {table.no: table for table in world.tables.values()}
+    rows = [
+        _Row(row, tables[row[0]], base, is_fixed=base.unsigned is not None)
+        for row, base in sorted(world.rows.items())
+        if base.hidden not in UNFIT
+    ]
+    settled = {row: _Row(row, tables[row[0]], base, is_fixed=True) for row, base in world.settled.items()}
+    for each in settled.values():
+        each.rival = settled.get((each.id[0], each.base.rival or b""))
+    names = _names(world, sorted((*rows, *settled.values()), key=lambda row: row.id))
+    for row in rows:
+        for reference in () if row.is_fixed else row.table.app.references:
+            table, wanted = world.tables[reference.parent], reference.target.claim(reference.wanted(row.own))
+            if wanted is None:
+                continue
+            token = references.decode(reference, row.own)
+            named = [] if token == references.DANGLING else names.get((table.no, wanted), [])
+            if token is not None and table.token is not None and reference.target.is_key:
+                named = _with_token(named, table.token, token)
+            is_optional = token == references.DANGLING or (row.id, reference.cell) in world.optional
+            row.links.append(_Link(reference, (table.no, wanted), named, is_optional))
+            for parent in named:
+                parent.children.append(row)
+    return rows
+
+
+def _with_token(rows: list[_Row], column: str, token: object) -> list[_Row]:
+    return [row for row in rows if row.own[column] == token]
+
+
+def _names(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Row]]:
+    """Index rows by the values through which the group can refer to them."""
+    targets = defaultdict(set)
+    for table in world.tables.values():
+        for reference in table.app.references if table.no in world.group else ():
+            targets[world.tables[reference.parent].no].add(reference.target)
+    names = defaultdict(list)
+    for row in rows:
+        # `put` may name a parent as the file shows it. Within the group, that is not known yet.
+        versions = (row.own, row.view) if row.mapped and row.id[0] not in world.group else (row.own,)
+        for target in targets[row.id[0]] if row.hidden not in UNFIT else ():
+            row.referred.update(target.columns or ())
+            for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
+                if claim is not None:
+                    names[row.id[0], claim].append(row)
+    return names
+
+
+class _Followed(NamedTuple):
+    """Where a row's references lead."""
 
     mapped: Values
-    missing: list[Reference]
+    unmet: list[Reference]
+    is_orphan: bool
 
 
-class Visibility:
-    """Updates base rows from the store. `before` has the earlier base of every row that was decided.
-
-    `rejected` has the rows that the file refused although they passed the checks here, with its reasons.
-    """
-
-    def __init__(self, workspace: Workspace, rejected: Mapping[RowId, str]) -> None:
-        self.before: dict[RowId, BaseRow | None] = {}
-        self.unmigrated: set[int] = set()  # the tables with rows that wait until the file is migrated
-        self._workspace = workspace
-        self._tx = workspace.tx
-        self._rejected = rejected
-        self._waiting: dict[RowId, None] = {}
-        self._assumed: list[RowId] = []
-        self._refuted: set[RowId] = set()
-        self._changes: Counter[RowId] = Counter()
-        self._frozen: set[RowId] = set()
-        self._thawed: set[RowId] = set()
-
-    def update(self, rows: Iterable[RowId]) -> None:
-        """Take these rows from the store, and decide them and all that depend on them."""
-        place = {no: at for at, no in enumerate(self._workspace.tables)}
-        for row in sorted(rows, key=lambda row: place[row[0]]):
-            self._take(row)
-        while self._waiting or self._refute() or self._thaw():
-            waiting, self._waiting = self._waiting, {}
-            for row in sorted(waiting, key=lambda row: place[row[0]]):
-                if (base := base_rows.get(self._tx, row)) is not None:
-                    self._decide(row, base, base)
-
-    def _take(self, row: RowId) -> None:
-        """Decide a row from the store's version, without what the file must be migrated for."""
-        table, base = self._workspace.tables[row[0]], base_rows.get(self._tx, row)
-        stored = store_rows.load(self._tx, table, row[1])
-        if stored is not None and (later := self._workspace.provenance(table).waiting_cells(stored.state)) != []:
-            self.unmigrated.add(row[0])
-            if later is None or base is None or base.hidden in _UNFIT or not stored.whole:
-                return
-            stored = stored.with_earlier(later, base.values)
-        if base is None or base.unsigned is None:  # otherwise signing queues it again
-            self._waiting.pop(row, None)
-            self._decide(row, base, self._from_store(row, base, stored))
-
-    def _refute(self) -> bool:
-        """Queue the rows that were shown so that their parents could be, if those are still hidden."""
-        for row in self._assumed:
-            base = base_rows.get(self._tx, row)
-            if base is not None and not base.hidden and self.missing_parents(self._workspace.tables[row[0]], base):
-                self._refuted.add(row)
-                self._waiting[row] = None
-        self._assumed.clear()
-        return bool(self._waiting)
-
-    def _thaw(self) -> bool:
-        """Queue one frozen row, once. It may only have followed others that were changing, and those have stopped."""
-        if (row := min(self._frozen - self._thawed, default=None)) is None:
-            return False
-        self._frozen.remove(row)
-        self._thawed.add(row)
-        self._changes = Counter({row: _MAX_CHANGES - _CHANGES_AFTER_THAW})  # in a real circle, it freezes first
-        self._waiting[row] = None
-        return True
-
-    def missing_parents(self, table: BoundTable, base: BaseRow) -> list[Reference]:
-        """Return the foreign keys of a row that lead nowhere."""
-        return self._follow(table, base).missing
-
-    def _from_store(self, row: RowId, base: BaseRow | None, stored: StoreRow | None) -> BaseRow | None:
-        """Return the row's next base, before its parents and rivals are considered."""
-        if stored is None or not stored.state.exists:
-            return None
-        table, old = self._workspace.tables[row[0]], base or BaseRow({})
-        if not stored.whole:
-            remains = {**old.values, **stored.values}
-            return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
-        outdated, carried = self._outdated(table, old, stored), carry_over(self._workspace, table, stored)
-        values = stored.values
-        if outdated or carried:
-            values = {**values, **carried, **{name: old.values[name] for name in outdated}}
-        kept = _still_kept(old, values)
-        is_shown = base is not None and not base.hidden
-        for name, default in self._workspace.implied_defaults(table).items():
-            # A null that the file shows without an event may be one that an earlier release left out.
-            if name not in values and not (is_shown and name not in old.own and not table.token):
-                kept.setdefault(name, default)
-        kept.update(self._fillers(table, {**values, **kept}))
-        order = stored.newest(table.app.claimed)[:CLOCK_BYTES] if len(table.app.uniques) > 1 or not table.token else b""
-        new = BaseRow(values, order=order, kept=kept, revived=stored.state.tombstone is not None, outdated=outdated)
-        in_file = base is not None and not base.hidden and not differing(new.own, base.own, table.app.columns)
-        problem = self._rejected.get(row) or ("" if in_file else table.checks.problem(new.own))
-        if not problem:
-            return new
-        if base is None or (base.hidden and not self._is_valid(row, base)):
-            return replace(new, hidden=Hidden.INVALID, problem=problem)
-        return replace(base, problem=problem)  # the last valid version, from which a repair starts
-
-    def _is_valid(self, row: RowId, base: BaseRow) -> bool:
-        """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
-        checks = self._workspace.tables[row[0]].checks
-        return not (base.hidden in _UNFIT or row in self._rejected or checks.problem(base.own))
-
-    def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
-        """Return the columns in which a value from before a migration would replace one from after it."""
-        provenance, ranks = self._workspace.provenance(table), stored.state.columns
-        names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
-        outdated = [
-            name
-            for name in differing(base.values, stored.values, list(names))
-            if name in ranks and provenance.is_outdated(name, ranks[name])
-        ]
-        derived = [name for name in base.outdated if name in table.app.columns and name not in ranks]
-        if derived and any(provenance.awaits_author(rank) for name, rank in ranks.items() if name not in table.cells):
-            outdated += derived  # the author of a dropped column's value has yet to compute them
-        return outdated
-
-    def _fillers(self, table: BoundTable, row: Values) -> Values:
-        """Return values for the required columns that a row lacks because it was written before they were added."""
-        provenance, columns = self._workspace.provenance(table), table.app.columns
-        missing = (name for name in provenance.filled if name not in row and name in columns and columns[name].not_null)
-        return {name: provenance.fillers(name)[0] for name in missing}
-
-    def _decide(self, row: RowId, base: BaseRow | None, new: BaseRow | None) -> None:
-        self.before.setdefault(row, base)
-        losers: dict[bytes, BaseRow] = {}
-        if new is not None and new.hidden not in _UNFIT and new.unsigned is None:
-            new, losers = self._place(row, new)
-        self._save(row, base, new)
-        for key, loser in losers.items():
-            self.before.setdefault((row[0], key), loser)
-            self._save((row[0], key), loser, replace(loser, hidden=Hidden.UNIQUE, rival=row[1]))
-            self._waiting[row[0], key] = None
-
-    def _place(self, row: RowId, base: BaseRow) -> tuple[BaseRow, dict[bytes, BaseRow]]:
-        """Return the row as shown or hidden, and the shown rows that must make way for it."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
-        parents = self._follow(table, base)
-        new = replace(base, mapped=parents.mapped, hidden=Hidden.NO, rival=None)
-        new.claims = table.checks.claims(new.view)
-        new.parents = sorted({*workspace.parent_claims(table, new.own), *workspace.parent_claims(table, new.view)})
-        rivals = {
-            key: rival
-            for claim in new.claims
-            for key, rival in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER)
-            if key != row[1]
-        }
-        frozen = row in self._frozen
-        winners = {
-            key: rival for key, rival in rivals.items() if frozen or _outranks(table, (key, rival), (row[1], new))
-        }
-        if winners:
-            key = min(winners, key=lambda key: (winners[key].order, key))
-            return replace(new, hidden=_reason(table, winners[key], new), rival=key), {}
-        if parents.missing:
-            if frozen or row in self._refuted or not self._only_awaits_itself(row, new, parents.missing):
-                return replace(new, hidden=Hidden.ORPHAN), {}
-            self._assumed.append(row)
-        return new, rivals
-
-    def _follow(self, table: BoundTable, base: BaseRow) -> _Parents:
-        found = _Parents({}, [])
-        for reference in table.app.references:
-            if None in reference.wanted(base.own) or references.decode(reference, base.own) == references.DANGLING:
-                continue
-            if self._refers_to_itself(table, reference, base) or self._parents(reference, base, Role.HOLDER):
-                continue
-            if (standing_in := self._standing_in(reference, base)) is not None:
-                found.mapped.update(zip(reference.columns, map(standing_in.get, reference.parent_columns), strict=True))
-            elif not reference.on_delete and self._was_always_dangling(reference, base):
-                continue
-            elif (
-                reference.on_delete == "SET NULL"
-                and _is_nullable(table, reference)
-                and not table.checks.problem({**base.own, **dict.fromkeys(reference.columns)})
-            ):
-                found.mapped.update(dict.fromkeys(reference.columns))
+def _follow(row: _Row) -> _Followed:
+    mapped: Values = {}
+    needed, unmet, is_orphan = dict[Reference, bytes | None](), [], False
+    for link in row.links:
+        reference = link.reference
+        if any(not parent.hidden and _shows(parent, link) for parent in link.named):
+            needed[reference] = link.claim[1]
+        elif parent := next(filter(None, map(_Row.stand_in, link.named)), None):
+            values = [parent.view.get(name) for name in reference.parent_columns]
+            mapped.update(zip(reference.columns, values, strict=True))
+            needed[reference] = reference.target.claim(values)
+        elif not link.is_optional:
+            unmet.append(reference)
+            if reference.on_delete == "SET NULL" and all(name in row.table.app.columns for name in reference.columns):
+                mapped.update(dict.fromkeys(reference.columns))
             else:
-                found.missing.append(reference)
+                is_orphan = True
+    if mapped and not _can_have(row, {**row.own, **mapped}, needed):
+        return _Followed({}, unmet, is_orphan=True)
+    return _Followed(mapped, unmet, is_orphan)
+
+
+def _shows(parent: _Row, link: _Link) -> bool:
+    """Return whether a parent has the reference's values in the file too."""
+    reference = link.reference
+    values = [parent.view.get(name) for name in reference.parent_columns] if parent.mapped else None
+    return values is None or reference.target.claim(values) == link.claim[1]
+
+
+def _can_have(row: _Row, view: Values, needed: Mapping[Reference, bytes | None]) -> bool:
+    """Return whether a mapped row is still valid, and its references agree about the columns that they share."""
+    agree = all(each.target.claim(each.wanted(view)) in (claim, None) for each, claim in needed.items())
+    return agree and None not in row.table.app.key_of(view) and not row.table.checks.problem(view)
+
+
+# --- Clashes
+
+
+class _Attempt:
+    """One run of the two steps. Each step visits only the rows that the one before has affected."""
+
+    def __init__(self, rows: list[_Row]) -> None:
+        self._rows = rows
+        self._holders: dict[_Claim, set[_Row]] = defaultdict(set)  # the shown rows that have each claim
+        self._stages: list[dict[_Row, _Row]] = [{}, {}, {}, {}]  # each loser that is still shown, with its winner
+        self._children = {row: list(row.children) for row in rows}  # a winner gains those of its duplicates
+        self._mappings: dict[_Row, list[Values]] = defaultdict(list)
+        self._has_clashed = False
+
+    def run(self) -> set[_Row]:
+        """Decide the rows, and return the winners whose losers ended up hidden for nothing."""
+        for row in self._rows:
+            if not row.is_fixed:
+                row.hidden, row.rival, row.mapped, row.claims = Hidden.NO, None, {}, row.own_claims
+        self._cascade([row for row in self._rows if row.links])
+        self._find_clashes(self._rows)
+        while losers := next(filter(None, self._stages), None):
+            self._has_clashed, hidden = True, dict(losers)
+            for loser, winner in hidden.items():
+                loser.hidden, loser.rival, loser.is_disturbed = _reason(winner, loser), winner, True
+                if loser.hidden is Hidden.DUPLICATE:
+                    self._children[winner] += self._children[loser]
+            followed = self._cascade([child for row in hidden for child in self._children[row]])
+            self._find_clashes({*hidden, *followed})
+        outcomes = [(row, _follow(row), row.stand_in()) for row in self._rows if row.hidden]
+        return {usurper for each in outcomes if (usurper := self._explain(*each))}
+
+    def _cascade(self, rows: Iterable[_Row]) -> set[_Row]:
+        """Follow the references of these rows, then of the children of those that change. Return all that changed."""
+        changed = set()
+        while wave := [(row, _follow(row)) for row in set(rows) if not row.hidden]:
+            parents: list[_Row] = []
+            for row, followed in wave:
+                mapped, row.unmet, is_orphan = followed
+                if not is_orphan and mapped == row.mapped:
+                    continue
+                changed.add(row)
+                # Keys that refer to each other can pass values round for ever.
+                if is_orphan or mapped in self._mappings[row]:
+                    row.hidden = Hidden.ORPHAN
+                    row.is_disturbed |= self._has_clashed
+                    parents.append(row)
+                    continue
+                self._mappings[row].append(mapped)
+                before, row.mapped = row.view, mapped
+                if differing(before, row.view, list(row.referred)):
+                    row.is_disturbed = True
+                    parents.append(row)
+            rows = [child for row in parents for child in self._children[row]]
+        return changed
+
+    def _find_clashes(self, changed: Collection[_Row]) -> None:
+        """Index the claims of rows that have changed, and decide again every clash that they were or are part of."""
+        claims = []
+        for row in changed:
+            for stage in self._stages:
+                stage.pop(row, None)
+            for claim in row.claims:
+                self._holders[row.id[0], claim].discard(row)
+                claims.append((row.id[0], claim))
+            row.update_claims()
+            for claim in () if row.hidden else row.claims:
+                self._holders[row.id[0], claim].add(row)
+                claims.append((row.id[0], claim))
+        kept: dict[_Claim, tuple[int, _Row]] = {}
+        for place, row in enumerate(_in_order(self._contenders(claims))):
+            for stage in self._stages:
+                stage.pop(row, None)
+            wanted = [(row.id[0], claim) for claim in row.claims]
+            if not row.is_fixed and (winners := [kept[claim] for claim in wanted if claim in kept]):
+                _, winner = min(winners)
+                is_duplicate = _reason(winner, row) is Hidden.DUPLICATE
+                self._stages[2 * (winner.strikes == _DEFERRED) + (not is_duplicate)][row] = winner
+            else:
+                kept.update(dict.fromkeys(wanted, (place, row)))
+
+    def _contenders(self, claims: list[_Claim]) -> set[_Row]:
+        """Return the shown rows that have these claims, and all that share a claim with those, however indirectly."""
+        found, seen = set[_Row](), set[_Claim]()
+        while claims:
+            if (claim := claims.pop()) not in seen:
+                seen.add(claim)
+                rows = self._holders[claim] - found
+                found |= rows
+                claims += [(row.id[0], each) for row in rows for each in row.claims]
         return found
 
-    def _was_always_dangling(self, reference: Reference, base: BaseRow) -> bool:
-        """Return whether a value never named a row. Its author cannot say so if it did not know of the reference."""
-        if references.decode(reference, base.own) is not None:
-            return False
-        key, table = parent_key(self._workspace, reference, base.own), self._workspace.parent_table(reference)
-        return key is None or row_states.get(self._tx, table.no, key) is None
-
-    def _refers_to_itself(self, table: BoundTable, reference: Reference, base: BaseRow) -> bool:
-        if reference.parent != table.app.name or not self._is_meant(reference, base, base):
-            return False
-        claim = reference.target.claim
-        return claim(reference.wanted(base.own)) == claim([base.own.get(name) for name in reference.parent_columns])
-
-    def _parents(self, reference: Reference, child: BaseRow, role: Role) -> list[tuple[bytes, BaseRow]]:
-        """Return the shown or the hidden rows that a foreign key names."""
-        claim, table = reference.target.claim(reference.wanted(child.own)), self._workspace.parent_table(reference)
-        found = base_rows.rows_with(self._tx, table.no, claim, role)
-        return [(key, row) for key, row in found if self._is_meant(reference, child, row)]
-
-    def _is_meant(self, reference: Reference, child: BaseRow, parent: BaseRow) -> bool:
-        token = self._workspace.token_of(reference, parent)
-        return token is None or references.decode(reference, child.own) in (None, token)
-
-    def _standing_in(self, reference: Reference, child: BaseRow) -> Values | None:
-        """Return the shown row that stands for a row's parent, or None."""
-        table = self._workspace.parent_table(reference)
-        candidates = [row for _, row in self._parents(reference, child, Role.RIVAL)]
-        if table.owner is not None and reference.target.is_key:  # its key follows its own parent
-            key = dict(zip(reference.parent_columns, reference.wanted(child.own), strict=True))
-            key.update({table.token: references.decode(reference, child.own) or 0} if table.token else {})
-            candidates += filter(None, [base_rows.get(self._tx, (table.no, table.encode_key(key)))])
-        for parent in candidates:
-            duplicate = parent.hidden is Hidden.DUPLICATE and parent.rival is not None
-            shown = base_rows.get(self._tx, (table.no, parent.rival or b"")) if duplicate else parent
-            if shown is not None and not shown.hidden:
-                return shown.view
-        return None
-
-    def _only_awaits_itself(self, row: RowId, base: BaseRow, missing: list[Reference]) -> bool:
-        """Return whether showing a row lets all its missing parents be shown, because they refer to each other."""
-        seen, todo = {row}, [(reference, base) for reference in missing]
-        while todo:
-            reference, child = todo.pop()
-            table = self._workspace.parent_table(reference)
-            claim = reference.target.claim(reference.wanted(child.own))
-            if table.no == row[0] and claim in base.claims and self._is_meant(reference, child, base):
-                continue
-            orphans = [each for each in self._parents(reference, child, Role.RIVAL) if each[1].hidden is Hidden.ORPHAN]
-            if not orphans:
-                return False
-            key, parent = orphans[0]
-            if (table.no, key) not in seen:
-                seen.add((table.no, key))
-                todo += [(each, parent) for each in self.missing_parents(table, parent)]
-        return True
-
-    def _save(self, row: RowId, before: BaseRow | None, after: BaseRow | None) -> None:
-        """Store a base row, and wake the rows whose fate depends on it."""
-        table, absent = self._workspace.tables[row[0]], BaseRow({}, hidden=Hidden.DELETED)
-        old, new = before or absent, after or absent
-        if old == new and not differing(old.values, new.values, new.values):
-            return
-        base_rows.replace(self._tx, row, before, after)
-        self._changes[row] += 1
-        if self._changes[row] > _MAX_CHANGES:
-            self._frozen.add(row)
-        moved = (old.hidden, old.rival, old.mapped) != (new.hidden, new.rival, new.mapped)
-        claims = {*old.claims, *new.claims}
-        if table.owner is not None and (old.mapped or new.mapped):
-            claims.update(filter(None, [table.app.uniques[0].claim(table.app.key_of((after or old).values))]))
-        for claim in sorted(claims):
-            children_too = moved or (claim in old.claims) != (claim in new.claims)
-            for _, other in base_rows.linked(self._tx, row[0], claim, Role.RIVAL, Role.CHILD if children_too else None):
-                if other != row and other[0] in self._workspace.tables:
-                    self._waiting[other] = None
+    def _explain(self, row: _Row, followed: _Followed, stand_in: _Row | None) -> _Row | None:
+        """Bring a hidden row's reason up to date. If no shown row is in its way, return the one that it lost to."""
+        row.mapped, row.unmet = followed.mapped, followed.unmet
+        row.update_claims()
+        winner, holders = row.rival, {each for claim in row.claims for each in self._holders[row.id[0], claim]}
+        if stand_in is not None:
+            row.rival = stand_in
+        elif winner is None or followed.is_orphan:
+            row.hidden, row.rival = Hidden.ORPHAN, None
+        else:
+            row.rival = winner if winner in holders or not holders else _in_order(holders)[0]
+            row.hidden = _clash(row.rival, row)
+        return None if stand_in or holders else winner
 
 
-def _is_nullable(table: BoundTable, reference: Reference) -> bool:
-    return all(name in table.app.columns for name in reference.columns)
+def _in_order(rows: Iterable[_Row]) -> list[_Row]:
+    """Sort rows by precedence: unsigned ones, which only the file has, and then by the time of their claims.
+
+    Of rows with one id the oldest comes first (profile §5.10), so each of the others waits for its turn.
+    """
+    turns: dict[_Claim, bytes] = {}
+    places = {}
+    for row in sorted(rows, key=_seniority):
+        turn, rank = row.base.order, _seniority(row)
+        if row.table.token is not None:
+            key = (row.id[0], row.claims[0])
+            turn = turns[key] = max(turn, turns.get(key, b""))
+        places[row] = (rank[0], turn, rank)
+    return sorted(places, key=places.__getitem__)
 
 
-def _still_kept(base: BaseRow, values: Values) -> Values:
-    """Return the file's own values in the cells that the store has not written since."""
-    written = {*differing(base.values, values, base.kept), *(values.keys() - base.values.keys())}
-    return {name: each for name, each in base.kept.items() if name not in written}
+def _seniority(row: _Row) -> tuple[int, bool, int, RowId]:
+    tier = 0 if row.is_fixed else 2 if row.strikes == _DEMOTED else 1
+    token = row.table.token
+    return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.own[token], row.id)
 
 
-def _outranks(table: BoundTable, one: tuple[bytes, BaseRow], other: tuple[bytes, BaseRow]) -> bool:
-    """Return whether the first of two rivals is shown. An unsigned row always is, because only the file has it."""
-    (key, row), (other_key, other_row) = one, other
-    if row.unsigned is not None:
-        return True
-    if (is_parent := _is_parent(table, row, other_row)) != _is_parent(table, other_row, row):
-        return is_parent  # the child could not be shown without it
-    if table.token is not None and row.claims[0] == other_row.claims[0]:
-        return (row.revived, row.values[table.token], key) < (
-            other_row.revived,
-            other_row.values[table.token],
-            other_key,
-        )
-    return (row.order, key) < (other_row.order, other_key)
+def _reason(winner: _Row, loser: _Row) -> Hidden:
+    return _clash(winner, loser) if differing(winner.view, loser.view, loser.table.app.columns) else Hidden.DUPLICATE
 
 
-def _is_parent(table: BoundTable, row: BaseRow, child: BaseRow) -> bool:
-    wanted = (
-        each.target.claim(each.wanted(child.own)) for each in table.app.references if each.parent == table.app.name
-    )
-    return any(claim in row.claims and claim not in child.claims for claim in wanted)
-
-
-def _reason(table: BoundTable, winner: BaseRow, loser: BaseRow) -> Hidden:
-    if not differing(winner.view, loser.view, table.app.columns):
-        return Hidden.DUPLICATE
-    return Hidden.SAME_ID if table.is_numbered and winner.claims[0] == loser.claims[0] else Hidden.UNIQUE
+def _clash(winner: _Row, loser: _Row) -> Hidden:
+    return Hidden.SAME_ID if loser.table.is_numbered and winner.claims[0] == loser.claims[0] else Hidden.UNIQUE

@@ -1,0 +1,241 @@
+"""Bring the verdicts in the base rows up to date after a change, at a cost that follows the change.
+
+The result is what `visibility.decide` gives for all rows, but it is given only a *region* of each group of tables. A
+verdict depends on a row's parents and rivals, so the region is complete once it has, for each of its rows:
+
+- every row that has or had one of the same unique values;
+- every parent in the group that is hidden or disturbed, because its old verdict may rest on this very row;
+- every child in the group, if the row is disturbed or its children would see a difference.
+
+All other parents are shown whatever happens in the region, and are passed as settled. Only deciding a region shows
+which children it needs, so it grows until it is complete. Each time it takes twice as many generations of them, which
+keeps a long chain from being decided once for each of its rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from meshnode.features.adoption.file.tables import Reference, differing
+from meshnode.features.adoption.sync import base_rows, references, visibility
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
+from meshnode.features.adoption.sync.repairs import parent_key
+from meshnode.features.adoption.sync.visibility import Verdict, World
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables import row_states
+from meshnode.store.tables.pending_rows import RowId, by_table
+from meshnode.store.tables.queries import key_of
+
+
+class Change(NamedTuple):
+    """A row's stored base, and the one to decide."""
+
+    old: BaseRow | None
+    new: BaseRow | None
+
+
+class AffectedRows:
+    """Decides the rows of one checkout, in one or more steps, and stores their base."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self.before: dict[RowId, BaseRow | None] = {}  # as of the first step
+        self.after: dict[RowId, BaseRow | None] = {}
+        self.verdicts: dict[RowId, Verdict] = {}  # of the rows that have a base now
+        self._workspace = workspace
+
+    def update(self, changes: Mapping[RowId, Change]) -> None:
+        """Decide these rows and all that depend on them."""
+        workspace = self._workspace
+        parents = tuple(
+            (no, frozenset(workspace.parent_table(each).no for each in table.app.references))
+            for no, table in workspace.tables.items()
+        )
+        waiting = by_table(changes)
+        for group in _groups(parents):
+            if rows := [(no, key) for no in group for key in waiting.get(no, ())]:
+                region = _Region(workspace, group, changes)
+                children = region.decide(rows)
+                self._store(region, changes)
+                for no, keys in by_table(children).items():
+                    waiting.setdefault(no, []).extend(keys)
+
+    def _store(self, region: _Region, taken: Collection[RowId]) -> None:
+        changed = []
+        for row, (old, _) in region.rows.items():
+            verdict = region.verdicts.get(row)
+            new = verdict and verdict.base
+            differs = old != new or bool(old and new and differing(old.values, new.values, new.values))
+            if differs:
+                changed.append((row, old, new))
+            if differs or row in taken or row in self.after or (verdict and (verdict.unmet or verdict.base.hidden)):
+                self.before.setdefault(row, old)
+                self.after[row] = new
+                self.verdicts.pop(row, None)
+                self.verdicts.update({row: verdict} if verdict else {})
+        base_rows.replace_all(self._workspace.tx, changed)
+
+
+def missing_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Reference]:
+    """Return the references that keep a row, which need not be stored, from being shown."""
+    world = _Region(workspace, frozenset([row[0]]), {}).world({row: replace(base, hidden=Hidden.NO, unsigned=None)})
+    return visibility.decide(world)[row].missing
+
+
+class _Region:
+    """The rows of one group of tables that must be decided together."""
+
+    def __init__(self, workspace: Workspace, group: frozenset[int], changes: Mapping[RowId, Change]) -> None:
+        self.rows: dict[RowId, Change] = {}
+        self.verdicts: dict[RowId, Verdict] = {}
+        self._workspace, self._tx = workspace, workspace.tx
+        self._group = group
+        self._changes = changes
+        self._references = [each for table in workspace.tables.values() for each in table.app.references]
+        self._is_recursive = any(
+            workspace.parent_table(each).no in group for no in group for each in workspace.tables[no].app.references
+        )
+        self._parents: dict[RowId, BaseRow] = {}
+        self._rivals_known: set[tuple[int, bytes]] = set()
+        self._parents_known: set[tuple[int, bytes]] = set()
+
+    def decide(self, rows: list[RowId]) -> list[RowId]:
+        """Decide these rows and those that they affect. Return the affected rows of later groups."""
+        generations = 0
+        while True:
+            self._add(rows)
+            self.verdicts = visibility.decide(self.world({row: new for row, (_, new) in self.rows.items() if new}))
+            children = self._children(claim for row in self.rows for claim in self._changed_names(row))
+            rivals = self._rivals((row, verdict.base) for row, verdict in self.verdicts.items())
+            if not (rows := self._outside([*rivals, *children])):
+                return [row for row in children if row[0] not in self._group]
+            rows += self._descendants(rows, generations)
+            generations = 2 * generations + 1
+
+    def world(self, rows: Mapping[RowId, BaseRow]) -> World:
+        """Return what deciding these rows takes."""
+        self._load_parents(rows.items())
+        tables = {table.app.name: table for table in self._workspace.tables.values()}
+        settled = {row: base for row, base in self._parents.items() if row not in self.rows and row not in rows}
+        return World(tables, self._group, rows, settled, set(self._never_had_parents(rows)))
+
+    def _add(self, rows: list[RowId]) -> None:
+        """Add rows, with the rivals that they had and the parents that are not settled."""
+        while rows := self._outside(rows):
+            stored = dict(self._load(row for row in rows if row not in self._changes))
+            added = {row: self._changes.get(row) or Change(stored.get(row), stored.get(row)) for row in rows}
+            self.rows.update(added)
+            parents = self._load_parents((row, new) for row, (_, new) in added.items() if new)
+            rows = self._rivals((row, old) for row, (old, _) in added.items() if old)
+            rows += [row for row, base in parents.items() if base.hidden or base.disturbed]
+
+    def _rivals(self, rows: Iterable[tuple[RowId, BaseRow]]) -> list[RowId]:
+        claims = {(row[0], claim) for row, base in rows for claim in (*base.claims, *base.aliases)} - self._rivals_known
+        self._rivals_known |= claims
+        return self._linked(claims, Role.ALIAS, Role.RIVAL)
+
+    def _children(self, claims: Iterable[tuple[int, bytes]]) -> list[RowId]:
+        referred = {self._workspace.parent_table(each).no for each in self._references}
+        return self._linked((each for each in claims if each[0] in referred), Role.CHILD, Role.CHILD)
+
+    def _descendants(self, rows: list[RowId], generations: int) -> list[RowId]:
+        found = dict.fromkeys(rows)
+        while generations and rows:
+            names = ((row[0], claim) for row, base in self._load(rows) for claim in (*base.claims, *base.aliases))
+            rows = [row for row in self._outside(self._children(names)) if row not in found]
+            found.update(dict.fromkeys(rows))
+            generations -= 1
+        return list(found)
+
+    def _changed_names(self, row: RowId) -> Iterator[tuple[int, bytes]]:
+        """Yield the claims of a row whose children may need another verdict."""
+        old, new = self.rows[row].old, self._decided(row)
+        had, has = ({*base.claims, *base.aliases} if base else set() for base in (old, new))
+        rival = (row[0], new.rival) if new and new.rival and new.hidden is Hidden.DUPLICATE else None
+        if old is None and new is None:
+            changed = self._key_claims(row)
+        elif (
+            self._has_moved(row)
+            or (rival is not None and self._has_moved(rival))
+            or (self._is_recursive and any(base and base.disturbed for base in (old, new)))
+        ):
+            changed = had | has
+        else:
+            changed = had ^ has
+        return ((row[0], claim) for claim in changed)
+
+    def _has_moved(self, row: RowId) -> bool:
+        old, new = (
+            base and (base.hidden, base.rival, base.mapped) for base in (self.rows[row].old, self._decided(row))
+        )
+        return old != new
+
+    def _decided(self, row: RowId) -> BaseRow | None:
+        return self.verdicts[row].base if row in self.verdicts else None
+
+    def _key_claims(self, row: RowId) -> set[bytes]:
+        """Return the key of a row that came and went unseen. A reference to it no longer counts as dangling."""
+        table = self._workspace.tables[row[0]].app
+        if not any(each.parent == table.name and not each.on_delete for each in self._references):
+            return set()
+        return set(filter(None, [table.uniques[0].claim(table.key_of(key_of(row[1])))]))
+
+    def _load_parents(self, rows: Iterable[tuple[RowId, BaseRow]]) -> dict[RowId, BaseRow]:
+        """Load the stored rows that these refer to, and their stand-ins. Return those that are new."""
+        workspace = self._workspace
+        claims = {each for row, base in rows for each in workspace.parent_claims(workspace.tables[row[0]], base.own)}
+        parents = self._linked(claims - self._parents_known, Role.ALIAS, Role.RIVAL)
+        self._parents_known |= claims
+        found: dict[RowId, BaseRow] = {}
+        while parents := [row for row in parents if row not in self._parents and row not in self.rows]:
+            page = {row: self._as_parent(row, base) for row, base in self._load(parents)}
+            found.update(page)
+            self._parents.update(page)
+            parents = [
+                (row[0], base.rival) for row, base in page.items() if base.hidden is Hidden.DUPLICATE and base.rival
+            ]
+        return found
+
+    def _as_parent(self, row: RowId, base: BaseRow) -> BaseRow:
+        """Keep only the columns that a reference can name, because the others may be large."""
+        table, own = self._workspace.tables[row[0]], base.own
+        return replace(base, values={name: own.get(name) for name in (*table.key_names, *table.app.claimed)}, kept={})
+
+    def _never_had_parents(self, rows: Mapping[RowId, BaseRow]) -> Iterator[tuple[RowId, str]]:
+        """Yield the undeclared references that never named a row. An author that did not know of one cannot say so."""
+        workspace = self._workspace
+        for row, base in rows.items():
+            for reference in workspace.tables[row[0]].app.references:
+                if not reference.on_delete and references.decode(reference, base.own) is None:
+                    key = parent_key(workspace, reference, base.own)
+                    if key is None or row_states.get(self._tx, workspace.parent_table(reference).no, key) is None:
+                        yield row, reference.cell
+
+    def _outside(self, rows: Iterable[RowId]) -> list[RowId]:
+        return [row for row in dict.fromkeys(rows) if row[0] in self._group and row not in self.rows]
+
+    def _linked(self, claims: Iterable[tuple[int, bytes]], first: Role, last: Role) -> list[RowId]:
+        pages = by_table(sorted(claims)).items()
+        found = (row for no, page in pages for row in base_rows.linked_to_any(self._tx, no, page, first, last))
+        return [row for row in dict.fromkeys(found) if row[0] in self._workspace.tables]
+
+    def _load(self, rows: Iterable[RowId]) -> Iterator[tuple[RowId, BaseRow]]:
+        for no, keys in by_table(rows).items():
+            yield from (((no, key), base) for key, base in base_rows.stream(self._tx, no, keys))
+
+
+@lru_cache(maxsize=16)
+def _groups(parents: tuple[tuple[int, frozenset[int]], ...]) -> list[frozenset[int]]:
+    """Return the groups of tables that refer to each other, parents first."""
+    parents_of, ancestors = dict(parents), dict[int, set[int]]()
+    for table in parents_of:
+        found, todo = {table}, [table]
+        while todo:
+            todo += parents_of[last := todo.pop()] - found
+            found |= parents_of[last]
+        ancestors[table] = found
+    ordered = sorted(ancestors, key=lambda table: len(ancestors[table]))
+    return list(dict.fromkeys(frozenset(x for x in ancestors[table] if table in ancestors[x]) for table in ordered))

@@ -1,0 +1,133 @@
+"""Report the moves that make a row its own ancestor, such as two folders that were each put into the other.
+
+The schema allows a cycle, and some applications make them on purpose. So the rows stay as they are, and a conflict is
+recorded only if a checkout closes a new cycle out of several devices' writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, TypeAlias
+
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.errors import UsageError
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file.tables import Reference, differing
+from meshnode.features.adoption.file_conflicts import CYCLE, Detail, FileConflict, Version
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow, Role
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import Status
+from meshnode.store.log import removed_ranges
+from meshnode.store.tables import whole_rows
+from meshnode.store.tables.pending_rows import RowId
+
+_TEXT: Final = "two moves have made this row its own ancestor; preferring one undoes the other"
+
+Bases: TypeAlias = Mapping[RowId, BaseRow | None]
+
+
+def record(workspace: Workspace, before: Bases, after: Bases) -> None:
+    """Record the cycles that a checkout closes, and end the conflicts about those that are gone."""
+    for table in workspace.tables.values():
+        references = _to_itself(table)
+        for conflict in file_conflicts.undecided(workspace.tx, table.no, CYCLE) if references else ():
+            if _cycle_through(workspace, conflict.row) is None:
+                file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
+        for reference in references:
+            moved = {
+                row[1]
+                for row, new in after.items()
+                if row[0] == table.no and (old := before[row]) and new and not (old.hidden or new.hidden)
+                if differing(old.view, new.view, reference.columns)
+            }
+            cycles = _cycles(_Parents(workspace, table, reference, {}), sorted(moved))
+            if cycles:
+                had = {key for each in _cycles(_Parents(workspace, table, reference, before), moved) for key in each}
+                for cycle in cycles:
+                    if had.isdisjoint(cycle) and not moved.isdisjoint(cycle):
+                        _record_cycle(workspace, table, reference, cycle)
+
+
+def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
+    """Return the change that gives one side's row its former parent. Raises UsageError if that is not known."""
+    table, key = workspace.tables[conflict.row[0]], conflict.row[1] if first else conflict.detail.rival or b""
+    reference, stored = _cycle_through(workspace, (table.no, key)), store_rows.load(workspace.tx, table, key)
+    if reference is None or stored is None:
+        return []
+    earlier = [
+        each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < stored.newest(reference.columns)
+    ]
+    values = whole_rows.undeleted(earlier)
+    # An insert leaves its nulls out, but so it seems if the event that named the parent was compacted.
+    is_thinned = removed_ranges.any_of(workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
+    if not earlier or (is_thinned and values.keys().isdisjoint(reference.columns)):
+        raise UsageError(
+            f"the former parent of this row of {table.app.name!r} is not known: move it in the application"
+        )
+    return [table.change(stored.values, {name: values.get(name) for name in (*reference.columns, reference.cell)})]
+
+
+class _Parents:
+    """Finds each shown row's parent, with `earlier` rows in the place of the stored ones."""
+
+    def __init__(self, workspace: Workspace, table: BoundTable, reference: Reference, earlier: Bases) -> None:
+        self._tx, self._table_no, self._reference = workspace.tx, table.no, reference
+        self._earlier = {row[1]: base for row, base in earlier.items() if row[0] == table.no}
+        shown = ((key, base) for key, base in self._earlier.items() if base and not base.hidden)
+        self._holders = {claim: key for key, base in shown for claim in base.claims}
+
+    def of(self, key: bytes) -> bytes | None:
+        base = self._earlier[key] if key in self._earlier else base_rows.get(self._tx, (self._table_no, key))
+        claim = None if base is None or base.hidden else self._reference.target.claim(self._reference.wanted(base.view))
+        if claim is None:
+            return None
+        stored = (row[1] for _, row in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
+        return self._holders.get(claim) or next((each for each in stored if each not in self._earlier), None)
+
+
+def _cycles(parents: _Parents, keys: Iterable[bytes]) -> list[list[bytes]]:
+    """Return the cycles among these rows and their ancestors, visiting each row once."""
+    found, seen = [], set[bytes]()
+    for start in keys:
+        path: list[bytes] = []
+        key: bytes | None = start
+        while key is not None and key not in seen:
+            seen.add(key)
+            path.append(key)
+            key = parents.of(key)
+        if key in path:
+            found.append(path[path.index(key) :])
+    return found
+
+
+def _cycle_through(workspace: Workspace, row: RowId) -> Reference | None:
+    """Return the reference by which a row is its own ancestor, or None."""
+    table = workspace.tables[row[0]]
+    for reference in _to_itself(table):
+        if any(row[1] in cycle for cycle in _cycles(_Parents(workspace, table, reference, {}), [row[1]])):
+            return reference
+    return None
+
+
+def _record_cycle(workspace: Workspace, table: BoundTable, reference: Reference, cycle: list[bytes]) -> None:
+    """Record a conflict between the cycle's latest move and the latest by another device, if there is one."""
+    (key, last), *earlier = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank)[::-1]
+    for other_key, other in earlier:
+        if other.site != last.site:
+            detail = Detail(CYCLE, last, other, text=_TEXT, rival=other_key)
+            file_conflicts.add(workspace.tx, (table.no, key), detail, workspace.now_ms, last.rank, other.rank)
+            return
+
+
+def _moves(
+    workspace: Workspace, table: BoundTable, reference: Reference, cycle: list[bytes]
+) -> Iterator[tuple[bytes, Version]]:
+    for key, stored in store_rows.load_all(workspace.tx, table, cycle).items():
+        cells = {name: stored.values.get(name) for name in (*table.app.key_names, *reference.columns)}
+        yield key, Version(stored.newest(reference.columns), cells)
+
+
+def _to_itself(table: BoundTable) -> list[Reference]:
+    return [each for each in table.app.references if each.parent == table.app.name]

@@ -1,0 +1,177 @@
+"""Give rows other keys or parents, and make the rows that refer to them follow."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping
+
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.conflicts import conflict_store
+from meshnode.errors import UsageError
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file.id_blocks import LAST_ID, IdBlocks, slot_of
+from meshnode.features.adoption.file.tables import Reference, Values, differing
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
+from meshnode.features.adoption.sync.base_rows import Hidden, Role
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.signing import create_row
+from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import Status
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.definition import quote
+from meshnode.store.tables.pending_rows import RowId
+
+
+def unused_ids(workspace: Workspace, table: BoundTable) -> Iterator[int]:
+    """Yield new ids, from a block that the application has not started."""
+    context, column = workspace.context, quote(table.key_names[0])
+    size = next(each.options.id_block for each in adopted_files.read_all(workspace.tx) if each.no == workspace.file_no)
+    blocks = IdBlocks(slot_of(context.membership, context.site), size)
+    (largest,) = workspace.tx.execute(f"SELECT max({column}) FROM {quote(table.text)}").fetchone()  # noqa: S608
+    start = blocks.next_block(largest)
+    while (start := blocks.next_block(start)) + size <= LAST_ID:
+        yield from range(start, start + size)
+
+
+def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
+    """Return the cells that make a row of `table` refer to a parent."""
+    cells = dict(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
+    column = workspace.parent_table(reference).token if reference.target.is_key else None
+    token = None if column is None else parent[column]
+    cells[reference.cell] = references.encode(reference, cells, token)
+    if table.token is not None and reference is table.owner:
+        cells[table.token] = token or 0
+    return cells
+
+
+def move(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:
+    """Return the changes that write these cells, for every row and new key that they touch. Raises UsageError."""
+    mover = _Mover(workspace, wanted)
+    changes = mover.changes()
+    if mover.problems:
+        raise UsageError(min(mover.problems.values()))
+    return changes
+
+
+def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:
+    """Do what `move` does, without the moves that are impossible or would leave a conflict behind at the old key."""
+    refused: set[RowId] = set()
+    while True:
+        mover = _Mover(workspace, {row: cells for row, cells in wanted.items() if row not in refused})
+        changes = mover.changes()
+        failed = {*mover.problems, *(mover.causes[row] for row in old_keys(changes) if _has_conflict(workspace, row))}
+        if not failed:
+            return changes
+        refused |= failed
+
+
+def old_keys(changes: Mapping[RowId, list[LocalChange]]) -> list[RowId]:
+    """Return the rows that some moves take to another key."""
+    return [row for row, each in changes.items() if any(change.columns is None for change in each)]
+
+
+class _Mover:
+    """Works out one set of moves."""
+
+    def __init__(self, workspace: Workspace, wanted: Mapping[RowId, Values]) -> None:
+        self.causes = {row: row for row in wanted}  # for each row that changes, a wanted move that needs it to
+        self.problems: dict[RowId, str] = {}  # by wanted move
+        self._workspace = workspace
+        self._cells = {row: dict(cells) for row, cells in wanted.items()}
+        self._stored: dict[RowId, StoreRow | None] = {}
+
+    def changes(self) -> dict[RowId, list[LocalChange]]:
+        self._follow()
+        changes: dict[RowId, list[LocalChange]] = {}
+        for row, cells in self._cells.items():
+            table, stored = self._workspace.tables[row[0]], self._load(row)
+            if stored is None or not cells:
+                continue
+            values = {**stored.values, **cells}
+            moved = (row[0], table.encode_key(values))
+            if moved == row:
+                changes[row] = [table.change(values, _cells(table, cells))]
+            elif moved in changes or moved in self._cells:
+                self._refuse(row, "another row has the new one")
+            else:
+                delete, writes = table.change(stored.values, None), self._write_whole(row, stored, moved, values)
+                changes[row], changes[moved] = key_changes.mark(self._workspace, moved, delete, writes), []
+        return changes
+
+    def _follow(self) -> None:
+        """Add the cells of the children, and of theirs if a child's key includes its parent's."""
+        workspace, todo = self._workspace, deque(self._cells)
+        followed: Counter[RowId] = Counter()
+        while todo:
+            if (stored := self._load(row := todo.popleft())) is None:
+                continue
+            values = {**stored.values, **self._cells[row]}
+            for child, reference in _children(workspace, row, stored.values, values):
+                table = workspace.tables[child[0]]
+                cells, had = pointing_to(workspace, table, reference, values), self._cells.setdefault(child, {})
+                self.causes.setdefault(child, self.causes[row])
+                if not cells.items() <= had.items():
+                    had.update(cells)
+                    followed[child] += 1
+                    if followed[child] > len(table.cells):
+                        self._refuse(child, "its references disagree")
+                    else:
+                        todo.append(child)
+
+    def _load(self, row: RowId) -> StoreRow | None:
+        if row not in self._stored:
+            tx = self._workspace.tx
+            stored, base = store_rows.load(tx, self._workspace.tables[row[0]], row[1]), base_rows.get(tx, row)
+            if stored is None or not stored.whole or base is None or base.unsigned is not None:
+                self._refuse(row, "it has a change that is not synced yet")
+                stored = None
+            self._stored[row] = stored
+        return self._stored[row]
+
+    def _write_whole(self, row: RowId, stored: StoreRow, moved: RowId, values: Values) -> list[LocalChange]:
+        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        base, present = base_rows.get(workspace.tx, row), store_rows.load(workspace.tx, table, moved[1])
+        if workspace.provenance(table).waiting_cells(stored.state) != []:
+            self._refuse(row, "it has values for a newer version of the application")
+        elif base is not None and any(map(limits.value_problem, base.kept.values())):
+            self._refuse(row, "it has a value that cannot sync")
+        elif present is None or not present.state.exists:
+            return create_row(workspace, table, present, values, _cells(table, values))
+        elif differing(present.values, values, table.app.columns):
+            self._refuse(row, "another row has the new one")
+        return []
+
+    def _refuse(self, row: RowId, reason: str) -> None:
+        table = self._workspace.tables[row[0]].app.name
+        self.problems[self.causes[row]] = f"a key in table {table!r} cannot be changed, because {reason}"
+
+
+def _has_conflict(workspace: Workspace, row: RowId) -> bool:
+    """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
+    if any(each.status is Status.OPEN for each in conflict_store.watched(workspace.tx, *row)):
+        return True
+    found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
+    return any(each.status is not Status.OPEN if each.active else each.status is Status.OPEN for each in found)
+
+
+def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:
+    """Yield the rows that refer to a row through values that change."""
+    table = workspace.tables[row[0]]
+    for child_table in workspace.tables.values():
+        for reference in (each for each in child_table.app.references if each.parent == table.app.name):
+            names = table.key_names if reference.target.is_key else reference.parent_columns
+            claim = reference.target.claim([old.get(name) for name in reference.parent_columns])
+            if claim is None or not differing(old, new, names):
+                continue
+            token = old[table.token] if table.token is not None and reference.target.is_key else None
+            for _, child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
+                base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
+                if base is None or reference.target.claim(reference.wanted(base.own)) != claim:
+                    continue
+                if references.decode(reference, base.own) == token:
+                    yield child, reference
+
+
+def _cells(table: BoundTable, values: Values) -> Values:
+    return {name: values[name] for name in table.cells if name in values}
