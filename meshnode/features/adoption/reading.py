@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import count, islice
 from typing import Any, Final
@@ -11,6 +11,7 @@ from typing import Any, Final
 from meshnode.features.adoption import backups, questions
 from meshnode.features.adoption.file import app_file, id_blocks, key_notes
 from meshnode.features.adoption.file.app_file import FileRow
+from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.migrations.seeds import Seeds
@@ -103,8 +104,10 @@ class FileReader:
                 self._match(table, roots.get(table.no))
                 continue
             if table.app.number in noted:
-                self._compare(table, app_file.noted_rows(db, table.app, after))
-                if changes := key_notes.key_changes(db, table.app, after):
+                changes = key_notes.key_changes(db, table.app, after)
+                moved = {key for each in changes for key in (each.key, *each.former)}
+                self._compare(table, app_file.noted_rows(db, table.app, after), moved)
+                if changes:
                     session.run(partial(key_changes.record, table=table, changes=changes))
             if table.no in scans:
                 self._compare(table, app_file.all_rows(db, table.app))
@@ -130,9 +133,9 @@ class FileReader:
                 if missing > max(UNCONFIRMED_DELETES, shown // 2):
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
-    def _compare(self, table: BoundTable, rows: Iterable[FileRow]) -> None:
+    def _compare(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
-            return Capture(workspace, table, self._migrated).read(rows)
+            return Capture(workspace, table, self._migrated).read(rows, moved)
 
         def read_later(rows: list[FileRow], workspace: Workspace, _state: FileState) -> None:
             others = read(workspace, rows)

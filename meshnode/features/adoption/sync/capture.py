@@ -5,7 +5,7 @@ Reading a row twice changes nothing, so capture can be repeated after a crash.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -13,11 +13,13 @@ from msgspec.structs import replace
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.app_file import FileRow, Note
+from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.reinserts import SAMPLE_ROWS, Reinserts
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import pending_rows, skipped_versions
 from meshnode.store.tables.adopted_files import Queue
@@ -42,17 +44,19 @@ class Capture:
         self._binding = workspace.bindings[table.no]
         self._migration = migration
 
-    def read(self, rows: Iterable[FileRow]) -> list[FileRow]:
+    def read(self, rows: Sequence[FileRow], moved: Collection[Key] = ()) -> list[FileRow]:
         """Capture rows, and return the keys of others that must be read too.
 
         Those had a unique value that one of these rows has now. REPLACE deletes such rows without firing a trigger.
+        `moved` has the keys that a row has left or taken in an UPDATE.
         """
         table, displaced = self._table, []
+        replaced = self._replaced(rows, moved)
         for row in rows:
             if not is_trackable(self._workspace, table, row):
                 continue
             note = row.note or Note(self._workspace.now_ms)
-            self._read(row.key, row.values, note)
+            self._read(row.key, row.values, note, is_replaced=row.key in replaced)
             for claim in table.checks.claims(row.values)[1:] if row.values and len(table.app.uniques) > 1 else ():
                 keys = (
                     table.app.key_of(base.view)
@@ -67,7 +71,26 @@ class Capture:
             base_rows.replace(self._tx, (self._table.no, key), base_rows.get(self._tx, (self._table.no, key)), None)
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", (self._table.no, key))
 
-    def _read(self, key: Sequence[Any], values: Values | None, note: Note) -> None:
+    def _replaced(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
+        """Return the keys that were deleted and have gone to another row. A migration only copies its rows."""
+        table, deleted = self._table, [row for row in rows if row.note and row.note.deleted_ms is not None]
+        if self._migration is not None or not any(row.values for row in deleted):
+            return set()
+        claims = ((row, table.app.uniques[0].claim(row.key)) for row in deleted if limits.is_valid_key(row.key))
+        had = [(row, found) for row, claim in claims if (found := base_rows.holder(self._tx, table.no, claim))]
+        changed = [
+            (row, base.view)
+            for row, (_, base) in had
+            if row.values and differing(row.values, base.view, table.app.columns)
+        ]
+        replaced = {row.key for row in deleted if row.key in moved}
+        if not changed:
+            return replaced
+        others = dict([*base_rows.page(self._tx, table.no, b"", SAMPLE_ROWS), *(found for _, found in had)])
+        reinserts = Reinserts(table, (base.view for base in others.values() if not base.hidden))
+        return replaced | {row.key for row, old in changed if not reinserts.is_same_row(old, row.values or {})}
+
+    def _read(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
         table = self._table
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
@@ -75,9 +98,8 @@ class Capture:
             same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)
-            renewed = note.deleted_ms is not None and table.is_numbered
-            if values is not None and same_key and not renewed:
-                self._update(found, values, note)
+            if values is not None and same_key and not (is_replaced and table.is_numbered):
+                self._update(found, values, note, is_replaced=is_replaced)
                 return
             if values is not None or same_key:
                 gone = replace(found[1], hidden=Hidden.DELETED, claims=[], parents=[], unsigned=Unsigned(Action.DELETE))
@@ -102,7 +124,7 @@ class Capture:
         unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)
         self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
-    def _update(self, found: tuple[bytes, BaseRow], values: Values, note: Note) -> None:
+    def _update(self, found: tuple[bytes, BaseRow], values: Values, note: Note, *, is_replaced: bool) -> None:
         table, before = self._table, found[1]
         changed = differing(values, before.view, table.app.columns)
         after = replace(
@@ -119,7 +141,7 @@ class Capture:
         if unproven:  # signing compares the dropped columns with the store's, even those that were null
             dropped = (name for name in self._binding.dropped if name not in self._binding.renamed.values())
             after.values = {**dict.fromkeys(dropped), **before.values}
-        recreated = note.deleted_ms is not None and unsigned.action is Action.UPDATE
+        recreated = is_replaced and unsigned.action is Action.UPDATE
         if written or unproven or recreated or set(after.parents) != set(before.parents):
             after.unsigned = Unsigned(
                 Action.RECREATE if recreated else unsigned.action,
@@ -158,12 +180,17 @@ class Capture:
             self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
         held = set() if before is None or before.hidden else set(before.claims)
         for claim in sorted(held.symmetric_difference(after.claims)):
-            for _, other in base_rows.linked(self._tx, row[0], claim, Role.RIVAL, Role.CHILD):
-                if other != row:
+            for role, other in base_rows.linked(self._tx, row[0], claim, Role.ALIAS, Role.CHILD):
+                if other != row and role is Role.CHILD:
                     self._affect(other, at_ms)
+                elif other != row and role is not Role.HOLDER:
+                    pending_rows.add(self._tx, [other])
+        if before is not None and before.aliases:
+            rivals = base_rows.linked_to_any(self._tx, row[0], before.aliases, Role.ALIAS, Role.RIVAL)
+            pending_rows.add(self._tx, rivals)
 
     def _affect(self, row: RowId, at_ms: int) -> None:
-        """Handle a row that relates to a claim that has just changed hands."""
+        """Handle a row that refers to a claim that has just changed hands."""
         base = base_rows.get(self._tx, row)
         if base is None or row[0] not in self._workspace.tables:
             return
