@@ -56,14 +56,14 @@ CASES = {
         ["INSERT INTO t VALUES ('r', 9, 9) ON CONFLICT (id) DO UPDATE SET a = excluded.a"],
         [("r", {"a": 9})],
     ),
-    "again": (["DELETE FROM t", "INSERT INTO t VALUES ('r', 1, NULL)"], [("r", None), ("r", {"a": 1})]),
+    "again": (["DELETE FROM t", "INSERT INTO t VALUES ('r', 1, NULL)"], [("r", {"b": None})]),
     "fleeting": (["INSERT INTO t VALUES ('x', 1, 1)", "DELETE FROM t WHERE id = 'x'"], []),
     "key": (["UPDATE t SET id = 's' WHERE id = 'r'"], [("r", None), ("s", {"a": 1, "b": "b"}), ("r", None)]),
     "key-over": (
         ["INSERT INTO t VALUES ('s', 5, 6)", "UPDATE OR REPLACE t SET id = 's' WHERE id = 'r'"],
         [("r", None), ("s", {"a": 1, "b": "b"}), ("r", None)],
     ),
-    "and-back": (["UPDATE t SET id = 's'", "UPDATE t SET id = 'r'"], [("r", None), ("r", {"a": 1, "b": "b"})]),
+    "and-back": (["UPDATE t SET id = 's'", "UPDATE t SET id = 'r'"], []),
     "undone": (["SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s"], []),
 }
 TABLES = {
@@ -90,7 +90,7 @@ def test_sql_transactions_are_signed(case, device):
 def test_replace_is_captured_with_and_without_recursive_triggers(recursive, tmp_path):
     device = alone(tmp_path, rows="INSERT INTO t VALUES ('r', 1, 2)")
     events = signed(device, "REPLACE INTO t (id, a) VALUES ('r', 3)", recursive=recursive)
-    assert events == ([("r", None), ("r", {"a": 3})] if recursive else [("r", {"a": 3, "b": None})])
+    assert events == [("r", {"a": 3, "b": None})]
     assert device.bench.get({"id": "r"}) == {"a": 3, "b": None}
 
 
