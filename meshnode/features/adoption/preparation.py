@@ -111,7 +111,7 @@ class Preparation:
         waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
         if waiting:
             return Wait.CONTENT
-        if not (tables and session.state.awaits_peer):
+        if not (has_writes and session.state.awaits_peer):
             return Wait.NONE
 
         def job(_workspace: Workspace, state: FileState) -> None:

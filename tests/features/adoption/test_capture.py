@@ -63,7 +63,7 @@ CASES = {
         ["INSERT INTO t VALUES ('s', 5, 6)", "UPDATE OR REPLACE t SET id = 's' WHERE id = 'r'"],
         [("r", None), ("s", {"a": 1, "b": "b"}), ("r", None)],
     ),
-    "and-back": (["UPDATE t SET id = 's'", "UPDATE t SET id = 'r'"], []),
+    "and-back": (["UPDATE t SET id = 's'", "UPDATE t SET id = 'r'"], [("r", None), ("r", {"a": 1, "b": "b"})]),
     "undone": (["SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s"], []),
 }
 TABLES = {

@@ -40,8 +40,8 @@ async def delete_while_a_rebuilt_store_waits_for_a_peer(mesh):
 
 
 async def last_row_deleted_while_a_rebuilt_store_waits(mesh):
-    a, _ = mesh.members
-    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    a, b = mesh.members
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
     await act(mesh, a, "sync", "cut", "rebuild")
     await mesh.execute(a, "DELETE FROM t0")
 
