@@ -21,6 +21,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from meshnode import BlockingNode
 from meshnode.bench.homes import create_founder_home, create_member_homes
 from meshnode.bench.nodes import LOOPBACK, NodeProcess, free_port
 from meshnode.bench.process import fine_cpu_s
@@ -31,6 +32,8 @@ Figures = dict[str, dict[str, float]]
 TIMEOUT_S = 1800.0
 CHANGED_ROWS = 100  # the size of the change that `checkout` measures
 REMOTE_WRITES_PER_S = 20
+BATCH_ROWS = 500
+PAUSE_S = 0.11  # between single writes, so that each one is handled alone
 INSERT = "INSERT INTO items VALUES (?, ?, ?, ?, ?)"
 UPDATE = "UPDATE items SET title = ? WHERE id = ?"
 
@@ -196,6 +199,58 @@ async def adopt(folder: Path, options: argparse.Namespace) -> Figures:
     return _compared(small, large)
 
 
+async def overhead(folder: Path, options: argparse.Namespace) -> Figures:
+    """Compare the CPU time of work on an adopted file of 40 tables with the same work through the API.
+
+    The node and the application share this process, and the node has no peers.
+    """
+    runs = [await asyncio.to_thread(_overhead, folder / str(number), options) for number in range(options.rounds)]
+    return {name: {key: median(run[name][key] for run in runs) for key in runs[0][name]} for name in runs[0]}
+
+
+def _overhead(folder: Path, options: argparse.Namespace) -> Figures:
+    folder.mkdir()
+    rows, writes = max(options.rows // 5, 1), max(int(options.seconds * 6), 1)
+    path, names = create_database(folder / "app.db", rows, tables=40), ("id", "title", "body", "done", "at")
+
+    def spaced(write: Callable[[int], object]) -> float:
+        """Return the CPU time of a write and of all that follows it, less that of an idle node."""
+        busy = _cpu_s(lambda number: (write(number), time.sleep(PAUSE_S)), writes)
+        return busy - _cpu_s(lambda _: time.sleep(PAUSE_S), max(writes // 3, 1))
+
+    with BlockingNode.open(folder / "home", listen=LOOPBACK, mdns_enabled=False) as node, closing(connect(path)) as app:
+        node.add_table("plain", {"id": "INTEGER"}, {"title": "TEXT", "body": "TEXT", "done": "INT", "at": "REAL"})
+        plain, batches = node.table("plain", dict), -(-rows // BATCH_ROWS)
+
+        def write_batch(batch: int) -> None:
+            with node.transaction() as transaction:
+                for number in range(batch * BATCH_ROWS, min((batch + 1) * BATCH_ROWS, rows)):
+                    transaction.upsert(plain, dict(zip(names, row(number, number), strict=True)))
+
+        batched = _cpu_s(write_batch, batches) * batches / rows
+        put = spaced(lambda number: node.put("plain", {"id": number}, {"title": "first"}))
+        adopting = _cpu_s(lambda _: (node.adopt_file(path, schema="app"), node.wait_synced()), 1) / rows
+        unrelated = spaced(lambda number: node.put("plain", {"id": number}, {"title": "second"}))
+        captured = spaced(lambda number: app.execute(UPDATE, (f"write {number}", 1 + number % rows)))
+    pairs = {
+        "adopting a row": (adopting, batched),
+        "captured write": (captured, put),
+        "unrelated put": (unrelated, put),
+    }
+    return {
+        name: {"cpu_ms": cost * 1e3, "baseline_cpu_ms": baseline * 1e3, "ratio": cost / baseline}
+        for name, (cost, baseline) in pairs.items()
+    }
+
+
+def _cpu_s(work: Callable[[int], object], times: int) -> float:
+    """Return the mean CPU time of this process for one call."""
+    begun = time.process_time()
+    for number in range(times):
+        work(number)
+    return (time.process_time() - begun) / times
+
+
 async def checkout(folder: Path, options: argparse.Namespace) -> Figures:
     """Measure both nodes' CPU time for the same change to a table of `--rows` rows and to one a hundredth as large."""
     sizes = (max(options.rows // 100, CHANGED_ROWS), max(options.rows, CHANGED_ROWS))
@@ -284,7 +339,7 @@ async def idle(folder: Path, options: argparse.Namespace) -> Figures:
 
 
 SCENARIOS: dict[str, Callable[[Path, argparse.Namespace], Awaitable[Figures]]] = {
-    each.__name__: each for each in (writes, latency, checkout, locks, idle, adopt)
+    each.__name__: each for each in (writes, latency, checkout, locks, idle, adopt, overhead)
 }
 
 
