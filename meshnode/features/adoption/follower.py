@@ -1,4 +1,8 @@
-"""Run the rounds of one adopted file from the event loop, whenever the file or the store changes."""
+"""Run the rounds of one adopted file from the event loop, whenever the file or the store changes.
+
+Each round opens the file, and SQLite then parses its whole schema, which costs about as much as signing a write. So the
+follower wakes only for changes that concern its file, and polls only while a commit may still be invisible.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,23 @@
 
 This code blocks, and runs on a thread of its own. It calls into the store's writer while it holds the file, and never
 the other way round, so a locked file cannot hold up replication.
+
+The application may write, migrate or replace the file at any moment, and the node may die between any two commits. So
+the file's state is not stored, but worked out by each round, which handles those that apply in this order:
+
+| State     | Recognized by                               | The round                                                |
+|-----------|---------------------------------------------|----------------------------------------------------------|
+| Planned   | `FileState.planned` is set                  | Confirms the checkout if the file has it, else undoes it |
+| Unknown   | Its position or notes are not the store's   | Discards the base, and installs triggers and a position  |
+| Migrated  | Its schema or version has changed           | Waits until it is quiet, then binds and scans its tables |
+| Unmatched | A table is bound with `Scan.MATCH`          | Waits for a peer if it must, then matches the rows       |
+| Written   | It has notes after `FileState.note`         | Captures the noted rows                                  |
+| Unsigned  | Base rows are queued for signing            | Signs them                                               |
+| Behind    | The store has pending rows                  | Plans a checkout, writes it and confirms it              |
+| Current   | None of these                               | Does nothing                                             |
+
+A file starts as unknown when it is adopted, and again when it is restored or replaced. A question or an error pauses it
+in any state, with the reason in `FileState.problem`. It has no rounds after `lifecycle.release`.
 """
 
 from __future__ import annotations
