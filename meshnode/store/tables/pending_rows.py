@@ -101,6 +101,11 @@ def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
     return list(tx.execute(sql, (changeset,)))
 
 
+def any_changeset(tx: Tx) -> bool:
+    """Return whether any queued row belongs to a changeset."""
+    return tx.execute("SELECT 1 FROM meshnode_pending WHERE changeset <> x'' LIMIT 1").fetchone() is not None
+
+
 def changesets_of(tx: Tx, row: RowId) -> list[bytes]:
     """Return the changesets that wrote a queued row."""
     sql = "SELECT changeset FROM meshnode_pending WHERE table_no = ? AND key = ? AND changeset <> x''"

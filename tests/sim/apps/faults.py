@@ -19,7 +19,6 @@ from meshnode.features.adoption.working_copy import WorkingCopy
 from meshnode.model import event
 from meshnode.model.conflict import Status
 from meshnode.store.delivery import peers
-from meshnode.store.tables import pending_rows
 
 Patch = AbstractContextManager[object]
 
@@ -31,13 +30,12 @@ def _around(owner: Any, name: str, wrapper: Callable[..., Any]) -> Patch:
 
 
 def _thrown_away(action: Action) -> Patch:
-    def settle(original, workspace, row, *more):
-        base = base_rows.get(workspace.tx, row)
+    def settle(original, workspace, page, row, *more):
+        base = page.base(row)
         if base is not None and base.unsigned is not None and base.unsigned.action is action:
             in_file = None if action is Action.DELETE else replace(base, values=base.own, kept={}, unsigned=None)
-            base_rows.replace(workspace.tx, row, base, in_file)
-            pending_rows.add(workspace.tx, [row])
-        return original(workspace, row, *more)
+            page.finish(row, in_file)
+        return original(workspace, page, row, *more)
 
     return _around(signing, "_settle", settle)
 

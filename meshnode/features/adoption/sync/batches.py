@@ -40,7 +40,7 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), seen)
     if FIRST in seen:
         return Batch([], more=False, delayed=True)
-    has_blobs, size = references.exist(tx), 0
+    has_blobs, has_changesets, size = references.exist(tx), pending_rows.any_changeset(tx), 0
     without_content = {
         (table_no, key)
         for table_no in (workspace.tables if has_blobs else ())
@@ -52,7 +52,7 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
         if row not in delayed and row not in rows and row not in without_table and not waits.delays(row):
             if more := len(rows) >= BATCH_ROWS or size >= BATCH_BYTES:
                 break
-            together = _connected(workspace, [row], [], seen)
+            together = _connected(workspace, [row], [], seen) if has_changesets else {row: None}
             if tables.delays_changeset(together) and FIRST not in pending_rows.changesets_of(tx, row):
                 without_table.update(together)
                 continue

@@ -324,11 +324,14 @@ def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mappi
     wanted = {fold(column) for column in (*key, *columns)}
     kept = {column: declared for column, declared in before.items() if column in columns or fold(column) not in wanted}
     definitions = ", ".join(f"{quote(column)} {declared}" for column, declared in {**key, **kept, **columns}.items())
-    tx.execute(f"CREATE TABLE meshnode_new ({definitions}, PRIMARY KEY ({', '.join(map(quote, key))})) WITHOUT ROWID")
+    created = "meshnode_new" if found else quote(name)  # a rename parses the whole schema again
+    tx.execute(f"CREATE TABLE {created} ({definitions}, PRIMARY KEY ({', '.join(map(quote, key))})) WITHOUT ROWID")
+    if not found:
+        return True
     if same_key:
         copied = ", ".join(map(quote, (*key, *kept)))
         tx.execute(f"INSERT INTO meshnode_new ({copied}) SELECT {copied} FROM main.{quote(name)}")  # noqa: S608
-    tx.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
+    tx.execute(f"DROP TABLE main.{quote(name)}")
     tx.execute(f"ALTER TABLE meshnode_new RENAME TO {quote(name)}")
     return True
 

@@ -32,7 +32,7 @@ def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
         return "it is infinite"
     if _size(value) > VALUE_BYTES:
         return f"it exceeds the limit of {VALUE_BYTES} bytes for a value"
-    if not fits_reference(column) and _is_reference(column, value, key_bytes):
+    if not fits_reference(column) and _is_reference(value, _size(column) + _size(value) + key_bytes):
         return NAME_RULE
     return ""
 
@@ -42,13 +42,14 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
 
     Values that travel as blobs come first, so that the rest of the row waits for their content.
     """
-    part: Values = {name: value for name, value in columns.items() if _is_reference(name, value, key_bytes)}
+    sizes = {name: _size(name) + _size(value) for name, value in columns.items()}
+    part: Values = {name: value for name, value in columns.items() if _is_reference(value, sizes[name] + key_bytes)}
     rest = {name: value for name, value in columns.items() if name not in part}
     while len(part) > PAYLOAD_COLUMNS:
         yield {name: part.pop(name) for name in list(part)[:PAYLOAD_COLUMNS]}
     size = key_bytes + len(part) * _REFERENCE_COST
     for name, value in rest.items():
-        cost = _size(name) + _size(value) + 8
+        cost = sizes[name] + 8
         if part and (len(part) == PAYLOAD_COLUMNS or size + cost > _ROOM):
             yield part
             part, size = {}, key_bytes
@@ -57,8 +58,9 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
     yield part
 
 
-def _is_reference(column: str, value: Any, key_bytes: int) -> bool:
-    return reference_in(value) is not None or _size(column) + _size(value) + key_bytes > _ROOM
+def _is_reference(value: Any, size: int) -> bool:
+    """Return whether a cell travels as a reference. `size` includes its name and the row's key."""
+    return size > _ROOM or reference_in(value) is not None
 
 
 def size_of(values: Sequence[Any]) -> int:

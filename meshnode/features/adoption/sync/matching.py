@@ -30,7 +30,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
 from meshnode.store.log import gaps, history_gaps, removed_ranges
-from meshnode.store.tables import token_keys, whole_rows
+from meshnode.store.tables import row_states, token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
@@ -66,9 +66,13 @@ class Matcher:
         self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
         self._doubts: dict[bytes, _Doubt] = {}
         self._indexes: list[Unique] = []
+        self._is_new = False  # the store has no row of the table, so there is nothing to look up
+        self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Give each row a base, and queue it for signing. Raises QuestionError."""
+        self._is_new = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
+        refers_to_itself = any(each.parent == self._table.app.name for each in self._table.app.references)
         for row in rows:
             if not is_trackable(workspace, self._table, row):
                 continue
@@ -76,6 +80,16 @@ class Matcher:
                 self._found(workspace, row.values, row.note)
             elif row.note is not None and row.note.deleted_ms is not None:
                 self._deleted(workspace, row.key, row.note, row.note.deleted_ms)
+            if refers_to_itself or not self._is_new:  # the next row may look this one up
+                self._save(workspace)
+        self._save(workspace)
+
+    def _save(self, workspace: Workspace) -> None:
+        found, self._unsaved = self._unsaved, []
+        after = {row: base for row, base, _, _ in found}
+        before = base_rows.load(workspace.tx, self._table.no, [key for _, key in after])
+        base_rows.replace_all(workspace.tx, ((row, before.get(row[1]), base) for row, base in after.items()))
+        workspace.enqueue_all((row, queue, at_ms) for row, _, queue, at_ms in found)
 
     def finish(self, workspace: Workspace) -> None:
         """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
@@ -124,7 +138,7 @@ class Matcher:
         elif state.existing is Existing.MERGE:
             key = self._by_unique_value(workspace, own) or key
         row = (table.no, table.encode_key(key))
-        stored = store_rows.load(workspace.tx, table, row[1])
+        stored = None if self._is_new else store_rows.load(workspace.tx, table, row[1])
         if note is not None and stored is not None and self._is_signed(workspace, row, note):
             note = None
         if stored is not None and state.existing is Existing.UNIDENTIFIED and (note is None or state.pristine):
@@ -147,8 +161,8 @@ class Matcher:
                 base.kept = {name: values[name] for name in changed}
             elif changed:
                 self._doubts[row[1]] = _Doubt(changed, note.written_ms)
-        base_rows.replace(workspace.tx, row, base_rows.get(workspace.tx, row), base)
-        workspace.enqueue(row, Queue.WRITTEN if note else Queue.FOUND, note.written_ms if note else state.modified_ms)
+        queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
+        self._unsaved.append((row, base, queue, at_ms))
 
     def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
         """Raise QuestionError if the store's row would replace a value that it has never had."""
@@ -203,10 +217,8 @@ class Matcher:
         content = sorted((name, value) for name, value in own.items() if value is not None)
         hashed = token_keys.content_token(blake3_256(_encode(content)))
         inserted_ms = note and note.inserted_ms
-        keys = [
-            {column: own[column], token_column: token}
-            for token, _ in token_keys.rows_with_id(workspace.tx, table.no, column, own[column])
-        ]
+        known = [] if self._is_new else token_keys.rows_with_id(workspace.tx, table.no, column, own[column])
+        keys = [{column: own[column], token_column: token} for token, _ in known]
         free = [key for key in keys if base_rows.get(workspace.tx, (table.no, table.encode_key(key))) is None]
         same = [(key, row) for key in free if (row := store_rows.load(workspace.tx, table, table.encode_key(key)))]
         for key, stored in same:

@@ -14,15 +14,15 @@ from meshnode.features.adoption.file.tables import Reference, Values, differing,
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations import doubts
 from meshnode.features.adoption.migrations.doubts import Doubt
-from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows, unmerged
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, unmerged
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
+from meshnode.features.adoption.sync.signing_queue import SigningPage
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.store.log import held
-from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.whole_rows import needs_delete_first
@@ -47,49 +47,45 @@ def sign(workspace: Workspace) -> Signed:
     tx, context, allowed = workspace.tx, workspace.context, may_write(workspace.context)
     if allowed:
         workspace.requeue(Queue.DEFERRED)
-    queue = Queue.FOUND if _queued(workspace, Queue.FOUND, 1) else Queue.WRITTEN
-    member, rows = context.membership.by_site.get(context.site), 0
+    page = SigningPage(workspace, Queue.FOUND, PAGE_ROWS, PAGE_BYTES)
+    member, rows, more = context.membership.by_site.get(context.site), 0, bool(page.rows)
     writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
     found: list[Doubt] = []
 
+    def pages() -> Iterator[SigningPage]:
+        if more:
+            yield page
+        while not more and (written := SigningPage(workspace, Queue.WRITTEN, PAGE_ROWS, PAGE_BYTES)).rows:
+            yield written
+
     def changes() -> Iterator[tuple[int, LocalChange]]:
         nonlocal rows
-        size = 0
-        while (queue is Queue.WRITTEN or not rows) and (page := _queued(workspace, queue, PAGE_ROWS)):
-            for at_ms, table_no, key in page:
-                if queue is Queue.FOUND and size > PAGE_BYTES:
-                    break
-                rows += 1
-                table = workspace.tables[table_no]
+        for each in pages():
+            rows += len(each.rows)
+            for row, at_ms in each.rows.items():
+                table = workspace.tables[row[0]]
                 floor_ms = max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
                 signed_ms = min(max(at_ms, floor_ms), workspace.now_ms)
-                for each in _settle(workspace, (table_no, key), at_ms, found, allowed):
-                    size += limits.size_of(list((each.columns or {}).values()))
-                    yield signed_ms, each
+                for change in _settle(workspace, each, row, at_ms, found, allowed):
+                    yield signed_ms, change
+            each.flush()
 
     events = write_captured(context, tx, changes())
     if found:
         events += write_captured(context, tx, ((workspace.now_ms, each) for each in doubts.settle(workspace, found)))
-    return Signed(rows, events, queue is Queue.FOUND)
+    return Signed(rows, events, more)
 
 
-def _queued(workspace: Workspace, queue: Queue, limit: int) -> list[tuple[int, int, bytes]]:
-    tables = ", ".join(map(str, workspace.tables))
-    found = workspace.tx.execute(
-        "SELECT at_ms, table_no, key FROM meshnode_unsigned INDEXED BY meshnode_unsigned_order"  # noqa: S608
-        f" WHERE file_no = ? AND queue = ? AND table_no IN ({tables}) ORDER BY at_ms, seq LIMIT ?",
-        (workspace.file_no, queue.value, limit),
-    )
-    return list(found)
-
-
-def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], allowed: bool) -> list[LocalChange]:
+def _settle(
+    workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, found: list[Doubt], allowed: bool
+) -> list[LocalChange]:
     """Update a queued row's base, record its conflicts and add its doubts to `found`. Return the changes to sign."""
     tx, table = workspace.tx, workspace.tables[row[0]]
-    base = base_rows.get(tx, row)
-    outcome = _Outcome(base)
-    if base is not None and base.unsigned is not None:
-        outcome = _RowSigner(workspace, table, row, base, at_ms).decide(base.unsigned)
+    base = page.base(row)
+    if base is None or base.unsigned is None:
+        outcome = _Outcome(base)
+    else:
+        outcome = _RowSigner(workspace, row, base, page.stored(row), at_ms).decide(base.unsigned)
         if not allowed and base.unsigned == Unsigned(Action.UPDATE):  # it only says which rows its references mean
             outcome.changes.clear()
     if (outcome.changes or outcome.losers.doubts) and not allowed:
@@ -101,11 +97,10 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
     if outcome.lacks_content and outcome.base is base:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         return []
-    tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
-    base_rows.replace(tx, row, base, outcome.base)
+    page.finish(row, outcome.base)
     if outcome.base is not None and outcome.base.unsigned is not None:
+        page.flush()
         workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
-    pending_rows.add(tx, [row])
     found += outcome.losers.doubts
     for column, ours, theirs in outcome.losers.conflicts:
         file_conflicts.keep_value(
@@ -114,7 +109,7 @@ def _settle(workspace: Workspace, row: RowId, at_ms: int, found: list[Doubt], al
     if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
         delete, *of_duplicates = outcome.changes
         moved = (row[0], base.unsigned.new_key)
-        writes = _settle(workspace, moved, at_ms, found, allowed)
+        writes = _settle(workspace, page, moved, at_ms, found, allowed)
         return [*of_duplicates, *key_changes.mark(workspace, moved, delete, writes)]
     return outcome.changes
 
@@ -130,12 +125,12 @@ class _Outcome:
 class _RowSigner:
     """Decides what one captured change does to the store. It writes nothing but notices."""
 
-    def __init__(self, workspace: Workspace, table: BoundTable, row: RowId, base: BaseRow, at_ms: int) -> None:
+    def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow | None, at_ms: int) -> None:
         self._workspace = workspace
-        self._table = table
+        self._table = workspace.tables[row[0]]
         self._row = row
         self._base = base
-        self._stored = store_rows.load(workspace.tx, table, row[1])
+        self._stored = stored
         self._outcome = _Outcome(None)
         self._at_ms = at_ms
 
@@ -293,7 +288,7 @@ class _RowSigner:
     def _emit(self, values: Values, payload: Values, *, whole: bool) -> None:
         table, changes = self._table, self._outcome.changes
         if whole:
-            changes += create_row(self._workspace, table, self._stored, values, payload)
+            changes += create_row(self._workspace, table, self._stored, values, payload, key_bytes=len(self._row[1]))
         elif payload:
             parts = list(limits.payloads(payload, len(self._row[1])))
             changes += [table.change(each, part) for each in (values, *self._duplicates()) for part in parts]
@@ -315,12 +310,12 @@ class _RowSigner:
 
 
 def create_row(
-    workspace: Workspace, table: BoundTable, stored: StoreRow | None, key: Values, cells: Values
+    workspace: Workspace, table: BoundTable, stored: StoreRow | None, key: Values, cells: Values, *, key_bytes: int = 0
 ) -> list[LocalChange]:
     """Return the changes that make a row have exactly these cells.
 
     The delete clears what is left of an earlier row, and tells other devices that the write is not an edit of it.
     """
     cleared = stored is None or not needs_delete_first(stored.state, workspace.context.site)
-    writes = [table.change(key, part) for part in limits.payloads(cells, len(table.encode_key(key)))]
+    writes = [table.change(key, part) for part in limits.payloads(cells, key_bytes or len(table.encode_key(key)))]
     return writes if cleared else [table.change(key, None), *writes]

@@ -12,6 +12,7 @@ from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.sqlite import bulk
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import quote
@@ -50,35 +51,36 @@ def written_ms(rank: Rank) -> int:
 
 def load(tx: Tx, table: BoundTable, key: bytes) -> StoreRow | None:
     """Return a live or deleted row, or None if the store has no event for it."""
-    state = row_states.get(tx, table.no, key)
-    return None if state is None else _with_cells(tx, table, key, state)
+    return load_all(tx, table, [key]).get(key)
 
 
 def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, StoreRow]:
     """Return those of these rows for which the store has an event."""
-    states = row_states.load(tx, table.no, keys)
-    return {key: row for key, (state, _) in states.items() if (row := _with_cells(tx, table, key, state))}
-
-
-def _with_cells(tx: Tx, table: BoundTable, key_bytes: bytes, state: RowState) -> StoreRow | None:
-    key: Any = cbor.load_untrusted(key_bytes)  # validated when it was stored
-    if key.keys() != set(table.key_names):  # left from an earlier primary key
-        return None
-    names = tuple(filter(state.columns.__contains__, table.cells))
-    row = tx.execute(_select(table.text, names, tuple(key)), tuple(key.values())).fetchone() if state.exists else None
-    if row is None:
-        return StoreRow(state, key, whole=False)
-    whole = is_whole(state, table.app.columns) or was_reinserted(tx, table.no, key_bytes, state)
-    return StoreRow(state, {**key, **dict(zip(names, row, strict=False))}, whole)
+    rows, key_names = {}, set(table.key_names)
+    for encoded, (state, _) in row_states.load(tx, table.no, keys).items():
+        key: Any = cbor.load_untrusted(encoded)  # validated when it was stored
+        if key.keys() == key_names:  # otherwise it is left from an earlier primary key
+            rows[encoded] = StoreRow(state, key, whole=False)
+    live = [(encoded, *map(row.values.get, table.key_names)) for encoded, row in rows.items() if row.state.exists]
+    for values, parameters in bulk.values_lists(live):
+        for encoded, *cells in tx.execute(_select_all(table.text, table.cells, table.key_names, values), parameters):
+            state, key = rows[encoded].state, rows[encoded].values
+            key.update({name: cell for name, cell in zip(table.cells, cells, strict=True) if name in state.columns})
+            whole = is_whole(state, table.app.columns) or was_reinserted(tx, table.no, encoded, state)
+            rows[encoded] = StoreRow(state, key, whole)
+    return rows
 
 
 def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
     """Return a live row's value in a column that the store has, even if the file no longer does."""
-    key = [row.values[name] for name in table.key_names]
-    return tx.execute(_select(table.text, (column,), table.key_names), key).fetchone()[0]
+    where = " AND ".join(f"{quote(name)} = ?" for name in table.key_names)
+    sql = f"SELECT {quote(column)} FROM main.{quote(table.text)} WHERE {where}"  # noqa: S608
+    return tx.execute(sql, [row.values[name] for name in table.key_names]).fetchone()[0]
 
 
 @lru_cache(maxsize=512)
-def _select(table: str, names: tuple[str, ...], key_names: tuple[str, ...]) -> str:
-    where = " AND ".join(f"{quote(name)} = ?" for name in key_names)
-    return f"SELECT {', '.join(map(quote, names)) or 1} FROM main.{quote(table)} WHERE {where}"  # noqa: S608
+def _select_all(table: str, names: tuple[str, ...], key_names: tuple[str, ...], values: str) -> str:
+    """Return a query for the rows in a VALUES clause, which has each one's encoded key and then its key columns."""
+    columns = "".join(f", t.{quote(name)}" for name in names)
+    on = " AND ".join(f"t.{quote(name)} = k.column{at}" for at, name in enumerate(key_names, 2))
+    return f"SELECT k.column1{columns} FROM ({values}) AS k CROSS JOIN main.{quote(table)} AS t ON {on}"  # noqa: S608

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from meshnode.engine.core.context import Context
@@ -130,10 +130,14 @@ class Workspace:
 
     def enqueue(self, row: RowId, queue: Queue, at_ms: int) -> None:
         """Queue a base row for signing, with the time of its change, capped at the present."""
-        self.tx.execute(
+        self.enqueue_all([(row, queue, at_ms)])
+
+    def enqueue_all(self, rows: Iterable[tuple[RowId, Queue, int]]) -> None:
+        """Do what `enqueue` does, for several rows."""
+        self.tx.executemany(
             "INSERT INTO meshnode_unsigned (file_no, queue, at_ms, table_no, key) VALUES (?, ?, ?, ?, ?)"
             " ON CONFLICT DO UPDATE SET queue = excluded.queue, at_ms = max(at_ms, excluded.at_ms)",
-            (self.file_no, queue.value, min(at_ms, self.now_ms), *row),
+            [(self.file_no, int(queue), min(at_ms, self.now_ms), *row) for row, queue, at_ms in rows],
         )
 
     def notice(self, kind: str, table: BoundTable, sample: str) -> None:

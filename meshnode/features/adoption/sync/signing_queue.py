@@ -1,0 +1,72 @@
+"""Take rows off the queue for signing a page at a time, so that a row costs no statements of its own."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.adopted_files import Queue
+from meshnode.store.tables.pending_rows import RowId
+
+
+class SigningPage:
+    """The oldest rows of a queue. Their new base rows reach the store with `flush`."""
+
+    def __init__(self, workspace: Workspace, queue: Queue, max_rows: int, max_bytes: int) -> None:
+        self.rows: dict[RowId, int] = {}  # with the time of each change
+        self._workspace = workspace
+        self._bases: dict[RowId, BaseRow | None] = {}
+        self._unflushed: dict[int, dict[RowId, BaseRow | None]] = {}  # the stored base of finished rows, by table
+        self._load(queue, max_rows, max_bytes)
+        self._without_events = set(self.rows)
+        for table_no in {row[0] for row in self.rows}:
+            states = row_states.load(workspace.tx, table_no, [key for no, key in self.rows if no == table_no])
+            self._without_events.difference_update((table_no, key) for key in states)
+
+    def _load(self, queue: Queue, max_rows: int, max_bytes: int) -> None:
+        workspace = self._workspace
+        sql = (
+            "SELECT at_ms, table_no, key, row FROM meshnode_unsigned INDEXED BY meshnode_unsigned_order"  # noqa: S608
+            " LEFT JOIN meshnode_base USING (table_no, key) WHERE file_no = ? AND queue = ?"
+            f" AND table_no IN ({', '.join(map(str, workspace.tables))}) ORDER BY at_ms, seq LIMIT ?"
+        )
+        with closing(workspace.tx.execute(sql, (workspace.file_no, queue.value, max_rows))) as found:
+            for at_ms, table_no, key, packed in found:
+                self.rows[table_no, key] = at_ms
+                self._bases[table_no, key] = packed and base_rows.unpack(packed)
+                if (max_bytes := max_bytes - len(packed or b"")) < 0:
+                    break
+
+    def base(self, row: RowId) -> BaseRow | None:
+        """Return the base of any row, and bring those of its possible parents up to date in the store."""
+        workspace = self._workspace
+        parents = (workspace.parent_table(each).no for each in workspace.tables[row[0]].app.references)
+        if row in self._unflushed.get(row[0], ()) or not self._unflushed.keys().isdisjoint(parents):
+            self.flush()
+        if row not in self._bases:
+            self._bases[row] = base_rows.get(workspace.tx, row)
+        return self._bases[row]
+
+    def stored(self, row: RowId) -> StoreRow | None:
+        """Return the store's version of a row, or None if it has no event."""
+        workspace = self._workspace
+        return None if row in self._without_events else store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
+
+    def finish(self, row: RowId, base: BaseRow | None) -> None:
+        """Give a row its new base, and move it to the queue for checkout."""
+        self._unflushed.setdefault(row[0], {})[row] = self._bases[row]
+        self._bases[row] = base
+        self._without_events.discard(row)
+
+    def flush(self) -> None:
+        """Store the finished rows."""
+        tx = self._workspace.tx
+        before = {row: base for rows in self._unflushed.values() for row, base in rows.items()}
+        self._unflushed.clear()
+        tx.executemany("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", before)
+        base_rows.replace_all(tx, ((row, base, self._bases[row]) for row, base in before.items()))
+        pending_rows.add(tx, before)
