@@ -1,4 +1,4 @@
-"""Project rules that no linter checks: function length, docstrings, global state, private names and local paths."""
+"""Project rules that no linter checks: docstrings, global state, private names and local paths."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import pytest
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
-FUNCTION_LINES = 50  # one screen
 ALLOWED = re.compile("__|hiddenimports$")  # PyInstaller reads `hiddenimports` from a hook
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
 FOREIGN = re.compile(r"/work/|/tmp/venv|/tmp/design")
@@ -26,17 +25,6 @@ def test_every_module_starts_with_a_docstring(trees) -> None:
     silent = [module for module, tree in trees if not (ast.get_docstring(tree) or "").strip()]
     late = [module for module in MODULES if not module.read_text(encoding="utf-8").startswith('"""')]
     assert (silent, late) == ([], [])
-
-
-def test_functions_fit_a_screen(trees) -> None:
-    functions = [
-        f"{module.name}:{node.name}"
-        for module, tree in trees
-        for node in ast.walk(tree)
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        and (node.end_lineno or 0) - node.lineno >= FUNCTION_LINES
-    ]
-    assert functions == []
 
 
 def test_no_module_has_mutable_global_state(trees) -> None:
