@@ -62,6 +62,7 @@ class History:
         self.ambiguous_tags: set[str | None] = {None}  # REPLACE gives a row another tag, and some rows have none
         self._schema = schema
         self._issued: dict[Any, int] = {}
+        self._unwatched: dict[tuple[str, Write], Cell] = {}  # the values that a device's released file has shown
 
     def next_number(self) -> int:
         """Return the number to build the next value from."""
@@ -99,8 +100,12 @@ class History:
         """Record what a user did to a file."""
         seen, left = self.view(before), self.view(after)
         self.replace(device, seen.keys() - left.keys())
-        for write, cell in () if is_adopted else seen.items():
-            write.deleted_unwatched |= cell.key not in map(key_of, after[cell.table])
+        if not is_adopted:
+            self._unwatched |= {(device, write): cell for write, cell in seen.items()}
+            for (each, write), cell in self._unwatched.items():
+                write.deleted_unwatched |= each == device and cell.key not in map(key_of, after[cell.table])
+        else:
+            self._unwatched = {pair: cell for pair, cell in self._unwatched.items() if pair[0] != device}
         for write, cell in left.items():
             write.repeated |= write not in seen or seen[write].key != cell.key
         for value, cell in _cells(after):
