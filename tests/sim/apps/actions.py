@@ -277,7 +277,10 @@ async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
     (table, (key,), _), to_ms = chance.pick(keys), chance.pick(mesh.step_times_ms)
     async with mesh.deciding(device):
         with suppress(NotFoundError):
+            is_shown = any(row["id"] == key for row in mesh.rows(device)[table])
             report = await device.node.revert(table, {"id": key}, to_ms=to_ms)
+            if len(report.rows) == 1 and not is_shown:  # the user named this row, and only the report shows it
+                mesh.history.replace(device.name, mesh.history.among({c.column: c.old for c in report.rows[0].changes}))
             if report.changed:
                 mesh.did(device, "reverts", f"{table}[{key!r}] to step {mesh.step_times_ms.index(to_ms)}")
 

@@ -125,6 +125,10 @@ class History:
     def on_side(self, conflict: ConflictView, side: SideView) -> set[Write]:
         """Return the writes on one side of a conflict, whose value is a cell's or a row's."""
         cells = side.value if isinstance(side.value, Mapping) else {conflict.column: side.value}
+        return self.among(cells)
+
+    def among(self, cells: Mapping[Any, Any]) -> set[Write]:
+        """Return the writes among a row's values."""
         values = (_identity(value) for column, value in cells.items() if column in TRACKED)
         return {self.writes[value] for value in values if value in self.writes}
 
