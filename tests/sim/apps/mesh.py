@@ -48,7 +48,7 @@ class Mesh:
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.members: list[Device] = []
         self.cuts: set[frozenset[Device]] = set()
-        self.synced_ms = 0  # when `wait` last succeeded on every device
+        self.synced_ms = 0  # when `wait` last succeeded on every device, or 0 if one has joined since
         self.synced_step = -1
         self.step_times_ms: list[int] = []
         self._by_port = {device.port: device for device in self.devices}
@@ -87,6 +87,7 @@ class Mesh:
             db.executescript(self.schema.sql)
         await device.adopt()
         self.members.append(device)
+        self.synced_ms = 0
 
     def cut(self, device: Device) -> None:
         """Disconnect a device from all others."""
