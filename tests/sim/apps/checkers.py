@@ -61,7 +61,7 @@ async def nothing_lost(state: State) -> Findings:
             state.excuse("only on a lost disk")
         else:
             closed = (each for each in state.every_conflict() if write in state.mesh.history.in_conflict(each))
-            yield Finding(f"{write}, is neither shown nor in an open conflict", write, next(closed, None))
+            yield Finding(f"{write}, is neither shown nor in an open conflict", write, closed=tuple(closed))
 
 
 def _listed(mesh: Mesh, conflicts: Iterable[ConflictView]) -> set[Write]:

@@ -6,11 +6,14 @@ fixed. Delete it from both files then.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
+from meshnode.engine.conflicts.row_detection import OVERWRITTEN, WRITTEN_HERE
+from sim.apps.history import ABSENT, Change, identity
 from sim.apps.mesh import Finding, Mesh
 
+BY_LATER_WRITE: Final = (OVERWRITTEN, WRITTEN_HERE)
 DROP_HISTORY: Final = ("compacts", "evicts", "evicts all", "sleeps for days")
 LOSE_STORE: Final = ("rebuilds", "restores its home", "restores home and file")
 
@@ -18,19 +21,26 @@ LOSE_STORE: Final = ("rebuilds", "restores its home", "restores home and file")
 def conflict_closed_by_later_write(mesh: Mesh, finding: Finding) -> bool:
     """SQL that replaces a conflict's winner counts as having seen the loser, which the application never showed.
 
-    If that write reaches the two authors first, they do not record the conflict at all.
+    If a third device's write reaches the two authors first, they do not record the conflict at all.
     """
-    if finding.checker != "nothing_lost" or finding.conflict is not None:
-        return finding.checker == "nothing_lost" and _kind(finding) == "write"
-    loser = finding.write
-    rivals = (each for each in mesh.history.writes.values() if each.cell == loser.cell and each.device != loser.device)
-    return any(each.step >= loser.step and (each.replaced or each.repeated) for each in rivals)
+    if finding.checker != "nothing_lost":
+        return False
+    _, loser, later = mesh.history.changes_around(finding.write)
+    if finding.closed:
+        ended = (each for each in finding.closed if each.reason in BY_LATER_WRITE)
+        return any(_is_third_write(change, loser, conflict) for conflict in ended for change in later)
+    overwrites = (each for each in later if each.cell == loser.cell and not _has_seen(loser, each.previous))
+    return any(each.device not in (loser.device, each.previous.device) for each in overwrites)
 
 
 def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
-    """Only its authors record a conflict, and they lose that record with their database or by releasing the file."""
-    is_lost = finding.checker == "nothing_lost" and finding.conflict is None
-    return is_lost and _did(mesh, *LOSE_STORE, "releases", since=finding.write.step)
+    """Only its authors record a conflict, and they lose that record with their database."""
+    if finding.checker != "nothing_lost" or finding.closed:
+        return False
+    earlier, loser, later = mesh.history.changes_around(finding.write)
+    rivals = [each for each in earlier + later if each.cell == loser.cell and not _has_seen(loser, each)]
+    authors = {loser.device, *(each.device for each in rivals)}
+    return bool(rivals) and _did(mesh, *LOSE_STORE, devices=authors, since=loser.step)
 
 
 def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
@@ -54,8 +64,28 @@ def _kind(finding: Finding) -> str:
     return "" if finding.conflict is None else finding.conflict.kind
 
 
-def _did(mesh: Mesh, *actions: str, since: int = -1) -> bool:
-    return any(step >= since for action, step in mesh.last_step.items() if action in actions)
+def _is_third_write(change: Change, loser: Change, conflict: ConflictView) -> bool:
+    """Return whether a change is to the cell or row of a conflict, and is neither of its sides."""
+    sides = (conflict.ours.value, conflict.theirs.value)
+    if conflict.column is not None:
+        return change.cell == loser.cell and change.value not in map(identity, sides)
+    edit = next(each for each in sides if each is not None)
+    return change.value is not ABSENT and change.value not in map(identity, edit.values()) and change.step != loser.step
+
+
+def _has_seen(change: Change, other: Change | None) -> bool:
+    """Return whether the other change led to what the author of this one was looking at."""
+    while change.previous is not other and change.previous is not None:
+        change = change.previous
+    return change.previous is other or other is None
+
+
+def _did(mesh: Mesh, *actions: str, devices: Collection[str] = (), since: int = -1) -> bool:
+    """Return whether one of these devices, or any without them, has done one of these actions."""
+    steps = (
+        step for (name, did), step in mesh.last_step.items() if did in actions and (name in devices or not devices)
+    )
+    return any(step >= since for step in steps)
 
 
 KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (

@@ -33,6 +33,7 @@ class Finding(NamedTuple):
     write: Write | None = None
     conflict: ConflictView | None = None
     error: MeshError | None = None
+    closed: tuple[ConflictView, ...] = ()  # the closed conflicts that have the write
     checker: str = ""
 
 
@@ -42,7 +43,7 @@ class Mesh:
         self.schema = plan.schema
         self.history = History(self.schema)
         self.happened = Counter[str]()
-        self.last_step: dict[str, int] = {}  # by action
+        self.last_step: dict[tuple[str, str], int] = {}  # by device and action
         self.findings: list[Finding] = []
         self.known: set[str] = set()  # the expected failures that occurred
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
@@ -69,7 +70,7 @@ class Mesh:
     def did(self, device: Device, action: str, detail: object = "") -> None:
         """Count an action that took effect, and trace it."""
         self.happened[action] += 1
-        self.last_step[action] = self.history.step
+        self.last_step[device.name, action] = self.history.step
         self.note(f"step {self.history.step}: {device.name} {action} {detail}".rstrip())
 
     # --- Devices and connections
