@@ -21,7 +21,7 @@ def add(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
 def remove(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
     """Record that a peer needs these blobs after all."""
     sql = "DELETE FROM meshnode_blob_holders WHERE blob_no = ? AND site_no = ?"
-    tx.executemany(sql, [(number, site_no) for number in blob_numbers])
+    tx.blobs_touched |= tx.executemany(sql, [(number, site_no) for number in blob_numbers]).rowcount > 0
 
 
 def lacks_any(tx: Tx, site_no: int, position: int) -> bool:

@@ -1,7 +1,11 @@
 """Short histories that once lost or returned data, under the same oracle as the random runs."""
 
+import asyncio
+
 import pytest
 
+from meshnode.features.blobs.exchange import LONGEST_RETRY_S
+from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
@@ -74,6 +78,19 @@ async def revert_of_an_id_whose_other_row_waits_for_a_migration(mesh):
     await act(mesh, a, "migrate")
 
 
+async def late_bundle_that_asks_for_a_large_value(mesh):
+    a, b = mesh.members
+    await act(mesh, b, "fill_quota")
+    await mesh.execute(a, f"INSERT INTO t0 (id, a) VALUES (1, '{mesh.history.issue('x' * 2 * PAYLOAD_BYTES)}')")
+    await act(mesh, a, "sync")
+    async for _ in b.node.export_events(mesh.folder / "bundle"):
+        pass
+    await act(mesh, b, "fill_quota", "sync")
+    await asyncio.sleep(LONGEST_RETRY_S)
+    async for _ in a.node.import_events(mesh.folder / "bundle"):
+        pass
+
+
 async def revert_of_an_id_that_a_hidden_row_has_too(mesh):
     a, b = mesh.members
     await act(mesh, a, "cut")
@@ -120,6 +137,7 @@ def test_a_history_with_text_keys_passes(script):
     "script",
     [
         revert_of_an_id_that_a_hidden_row_has_too,
+        late_bundle_that_asks_for_a_large_value,
         last_row_deleted_while_a_rebuilt_store_waits,
         orphan_whose_parent_would_be_hidden,
         revert_of_an_id_whose_other_row_waits_for_a_migration,
