@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Collection
+from collections.abc import Collection, Hashable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
@@ -20,7 +20,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import exchange_covering
 from meshnode.engine.delivery.session_setup import outstanding_requests
 from meshnode.errors import MeshError
-from meshnode.features.reconcile.table_checksums import Difference, compared_tables, difference, summarize
+from meshnode.features.reconcile.table_checksums import Difference, comparable, compared_tables, difference, summarize
 from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.runtime.runtime import Runtime
@@ -194,7 +194,7 @@ class ChecksumExchange:
         earlier = peer.latest
         peer.latest = {name: found for name, pair in pairs.items() if (found := difference(*pair))}
         peer.steps = {name: step for name, step in peer.steps.items() if name in peer.latest}
-        unsure, lasting, intended = list[str](), list[str](), list[str]()
+        unsure, lasting, intended = list[tuple[str, Hashable, Hashable]](), list[str](), list[str]()
         for name, found in peer.latest.items():
             ours, theirs = pairs[name]
             is_intended = ours.erased or theirs.erased
@@ -203,15 +203,14 @@ class ChecksumExchange:
             if settled and peer.steps.get(name) == (found, _Step.LASTING):
                 (intended if is_intended else lasting).append(_describe(found, ours, theirs))
             else:
-                unsure.append(table_text(*name))
+                unsure.append((table_text(*name), comparable(ours, theirs), comparable(theirs, ours)))
         if not unsure:
             return RowComparison("", tuple(lasting), tuple(intended))
         if settled:
             self._storage.changed.ring()  # the next round can follow at once
         changing = peer.latest != earlier and not driver.session.incoming
-        return RowComparison(
-            f"rows of {', '.join(unsure)} are not equal yet", tuple(lasting), tuple(intended), changing
-        )
+        pending = f"rows of {', '.join(table for table, _, _ in unsure)} are not equal yet"
+        return RowComparison(pending, tuple(lasting), tuple(intended), changing, tuple(unsure))
 
     async def _advance(self, driver: SessionDriver, peer: _Peer, table: _Name, *, is_repairable: bool) -> None:
         found, before = peer.latest[table], peer.steps.get(table)

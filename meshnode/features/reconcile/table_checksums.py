@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
+from operator import xor
 from typing import NamedTuple
 
 from meshnode.codec.digest import blake3_256
@@ -19,6 +20,14 @@ from meshnode.store.tables import adopted_files, queries, row_checksums
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.definition import Column, ReplicatedTable
 from meshnode.wire.comparison import Checksum, TableChecksums, shape_digest
+
+
+class Comparable(NamedTuple):
+    """The checksums of a table that two devices can compare."""
+
+    rows: int
+    columns: tuple[int, ...]
+    hidden: int
 
 
 class Difference(NamedTuple):
@@ -75,16 +84,22 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
     return tuple(summaries)
 
 
+def comparable(own: TableChecksums, other: TableChecksums) -> Comparable:
+    """Return one device's checksums of the parts that the other device defines alike."""
+    shapes = {shape for shape, _ in other.columns}
+    columns = tuple(value for shape, value in sorted(dict(own.columns).items()) if shape in shapes)
+    if own.hidden is not None and other.hidden is not None and own.hidden.shape == other.hidden.shape:
+        return Comparable(own.rows.value, columns, own.hidden.value)
+    return Comparable(own.rows.value, columns, 0)
+
+
 def difference(ours: TableChecksums, theirs: TableChecksums) -> Difference | None:
     """Compare the parts of a table that both devices define alike. Return None if they are equal."""
     if ours.rows.shape != theirs.rows.shape:
         return None
-    their_columns: Mapping[bytes, int] = dict(theirs.columns)
-    columns = tuple(filter(None, (value ^ their_columns.get(shape, value) for shape, value in ours.columns)))
-    hidden = 0
-    if ours.hidden is not None and theirs.hidden is not None and ours.hidden.shape == theirs.hidden.shape:
-        hidden = ours.hidden.value ^ theirs.hidden.value
-    found = Difference(ours.rows.value ^ theirs.rows.value, columns, hidden)
+    here, there = comparable(ours, theirs), comparable(theirs, ours)
+    columns = tuple(filter(None, map(xor, here.columns, there.columns)))
+    found = Difference(here.rows ^ there.rows, columns, here.hidden ^ there.hidden)
     return found if any(found) else None
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Hashable
 from typing import NamedTuple, Protocol
 
 from meshnode.features.replication.session_driver import SessionDriver
@@ -31,6 +31,7 @@ class RowComparison(NamedTuple):
     differences: tuple[str, ...] = ()  # those that could not be repaired
     intended: tuple[str, ...] = ()  # differences that follow from `forget` or `evict --all`
     changing: bool = False  # single writes keep the two sides apart
+    unequal: tuple[tuple[str, Hashable, Hashable], ...] = ()  # each pending table, with its checksums here and there
 
 
 class ComparisonHandler(Protocol):

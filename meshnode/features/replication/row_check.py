@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Hashable, Sequence
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -15,6 +15,8 @@ from meshnode.features.replication.mesh import Mesh
 
 ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a short wait can succeed
 CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
+
+_Seen: TypeAlias = tuple[set[Hashable], set[Hashable]]  # the checksums that a table has had here, and on a member
 
 
 class RowCheck:
@@ -26,6 +28,7 @@ class RowCheck:
         self._mesh = mesh
         self._deadline = deadline
         self._changing: Counter[str] = Counter()  # consecutive rounds, by site
+        self._never_equal: dict[str, dict[str, _Seen]] = {}  # by site and table
 
     async def add_to(self, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
         """Return a complete result with the members whose rows differ. Any other is returned as it is."""
@@ -53,6 +56,24 @@ class RowCheck:
         except TimeoutError:
             return RowComparison(pending="rows are still being compared")
         self._changing[peer.site] = self._changing[peer.site] + 1 if found.changing else 0
-        if self._changing[peer.site] < CHANGING_ROUNDS:
+        if not self._were_all_equal(peer.site, found) or self._changing[peer.site] < CHANGING_ROUNDS:
             return found
         return found._replace(pending="", intended=(*found.intended, "some rows keep changing, and were not compared"))
+
+    def _were_all_equal(self, site: str, found: RowComparison) -> bool:
+        """Return whether each table has had the same checksums on both sides, even if in different rounds.
+
+        Otherwise new writes may be masking a lasting difference.
+        """
+        if found.pending and not found.unequal:
+            return False  # nothing was compared
+        earlier, left = self._never_equal.get(site), {}
+        for table, ours, theirs in found.unequal:
+            if earlier is None or table in earlier:
+                here, there = earlier[table] if earlier else (set(), set())
+                here.add(ours)
+                there.add(theirs)
+                if ours not in there and theirs not in here:
+                    left[table] = here, there
+        self._never_equal[site] = left
+        return not left

@@ -1,6 +1,7 @@
 """`wait` compares what connected members show, and repairs or reports a difference."""
 
 import asyncio
+from itertools import islice
 
 import pytest
 from support.adopted_homes import select
@@ -10,6 +11,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, note
 
 from meshnode import BehindError
 from meshnode.features.replication import network
+from meshnode.features.replication.row_check import CHANGING_ROUNDS
 from meshnode.features.retention.erasure import remove_row
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log import event_log, removed_ranges
@@ -143,19 +145,33 @@ async def test_a_member_without_the_feature_is_not_asked(mesh, monkeypatch):
     assert (result.complete, result.warnings) == (True, [])
 
 
-async def test_a_member_that_keeps_writing_does_not_keep_the_wait_from_ending(mesh, monkeypatch):
-    a, _ = mesh
-    exchange, numbers = a._network.comparisons._checksums, iter(range(100, 10_000))
+def write_in_every_round(a, monkeypatch, rounds=10_000):
+    exchange, numbers = a._network.comparisons._checksums, iter(range(100, 100 + rounds))
     checksums = exchange._checksums
 
     async def after_another_write(driver, request):
-        row = note(next(numbers))
-        await a.put(TABLE, row.key, row.columns)
+        for row in map(note, islice(numbers, 1)):
+            await a.put(TABLE, row.key, row.columns)
         return await checksums(driver, request)
 
     monkeypatch.setattr(exchange, "_checksums", after_another_write)
+
+
+async def test_a_member_that_keeps_writing_does_not_keep_the_wait_from_ending(mesh, monkeypatch):
+    a, _ = mesh
+    write_in_every_round(a, monkeypatch)
     result = await wait(a)
     assert (result.complete, result.warnings) == (True, ["b: some rows keep changing, and were not compared"])
+
+
+async def test_new_writes_do_not_mask_a_lasting_difference(mesh, monkeypatch):
+    a, b = mesh
+    await a.put(TABLE, KEY, {"title": "lost"})
+    await mesh.wait_synced()
+    await lose_last_write(b)
+    write_in_every_round(a, monkeypatch, rounds=2 * CHANGING_ROUNDS)
+    assert (await wait(a)).complete
+    assert await b.get(TABLE, KEY) is not None
 
 
 @pytest.fixture
