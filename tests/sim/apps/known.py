@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
+from meshnode.api.views.conflicts import ConflictView
 from meshnode.engine.conflicts.row_detection import OVERWRITTEN, WRITTEN_HERE
 from sim.apps.history import ABSENT, Change, identity
 from sim.apps.mesh import Finding, Mesh
