@@ -7,8 +7,10 @@ events of all received datagrams and then transmits once.
 from __future__ import annotations
 
 import asyncio
+from typing import Protocol
 
 from aioquic.quic import events
+from cryptography import x509
 
 from meshnode.errors import CloseCode
 from meshnode.limits import LABEL_BYTES, LINK_MOVE_S
@@ -16,7 +18,6 @@ from meshnode.net.quic.aioquic_private import MutualConnection, is_side_stream
 from meshnode.net.quic.driver import Driver
 from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
 from meshnode.net.quic.keepalive import Keepalive
-from meshnode.net.quic.protocols import Owner
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
 from meshnode.net.transport.closing import CloseInfo, close_code_of
 from meshnode.net.transport.config import EndpointConfig
@@ -28,6 +29,34 @@ from meshnode.net.udp.source_address import Address
 _CONTROL = 0  # the first bidirectional stream of the QUIC client
 _CLIENT_EVENTS, _SERVER_EVENTS = 2, 3  # the first unidirectional stream of either side
 _CONFIRM_S = 1.0  # how long a refusing dialer waits for handshake confirmation before closing
+
+
+class Owner(Protocol):
+    """The endpoint that a connection belongs to."""
+
+    def send_all(self, flight: list[tuple[bytes, Address]]) -> list[int]:
+        """Send datagrams in order. Return the sizes of those too large for the interface."""
+
+    def touch(self, connection: Connection) -> None:
+        """Schedule the connection's `settle` for this wake-up."""
+
+    def learn(self, connection: Connection, connection_id: bytes) -> None:
+        """Route datagrams with this id to the connection."""
+
+    def forget(self, connection: Connection, connection_id: bytes) -> None:
+        """Stop routing this id."""
+
+    def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
+        """Authenticate the peer after the TLS handshake, then accept or refuse it."""
+
+    def confirmed(self, connection: Connection) -> None:
+        """Handle the peer's acceptance of an outgoing connection."""
+
+    def ended(self, connection: Connection, ending: CloseInfo) -> None:
+        """Handle the close. The connection's ids stay routed until `gone`."""
+
+    def gone(self, connection: Connection) -> None:
+        """Forget the connection."""
 
 
 class Connection:
