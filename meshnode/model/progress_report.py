@@ -47,14 +47,14 @@ class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     blobs: _Count = 0  # blobs that the member is still waiting for
 
 
-class Version(NamedTuple):
+class ReportVersion(NamedTuple):
     """Orders the reports of one member. The digest breaks ties after a restore."""
 
     sequence: int
     digest: bytes
 
 
-NO_VERSION: Final = Version(0, b"")
+NO_VERSION: Final = ReportVersion(0, b"")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class SignedReport:
     """A report with the exact bytes that relays forward."""
 
     site: bytes
-    version: Version
+    version: ReportVersion
     content: Report
     data: bytes
 
@@ -112,7 +112,7 @@ def sign_report(key: SiteKey, mesh_id: bytes, sequence: int, content: Report) ->
     """Sign a report as the member that it describes."""
     payload = cbor.encode(msgspec.msgpack.decode(msgspec.msgpack.encode((sequence, content))))  # tuples become lists
     data = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)
-    return SignedReport(key.site, Version(sequence, report_digest(data)), content, data)
+    return SignedReport(key.site, ReportVersion(sequence, report_digest(data)), content, data)
 
 
 def parse_report_untrusted(data: bytes) -> SignedReport:
@@ -129,4 +129,4 @@ def parse_report_untrusted(data: bytes) -> SignedReport:
         raise MalformedError(f"invalid progress report: {error}") from None
     if any(min(*group.newest, *group.watermark) < 0 for group in content.groups):
         raise MalformedError("invalid progress report: negative clock")
-    return SignedReport(envelope.kid, Version(sequence, report_digest(data)), content, data)
+    return SignedReport(envelope.kid, ReportVersion(sequence, report_digest(data)), content, data)

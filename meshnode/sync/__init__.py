@@ -2,9 +2,9 @@
 
 A driver (`features.replication` over QUIC, `tests/support/pair.py` in memory) follows these rules:
 
-1.  Create a `Session` once the peer is authenticated. If the peer is not in the keyring, pass `admitted=False` and feed
-    only the control stream; the session returns `Introduced` or `Close`. Store the introduced records, and close with
-    code 3 unless they make the peer a member.
+1.  Create a `SyncSession` once the peer is authenticated. If the peer is not in the keyring, pass `admitted=False` and
+    feed only the control stream; the session returns `Introduced` or `Close`. Store the introduced records, and close
+    with code 3 unless they make the peer a member.
 2.  Read a `LinkState` from the store and pass it to `start`. Nothing is sent before that.
 3.  Perform the effects that each input returns, in order. `SendControl` and `SendEvents` hold exact stream bytes.
     `Close` is always the last effect.

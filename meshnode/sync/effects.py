@@ -119,7 +119,7 @@ class RolledBack:
 
 @dataclass(frozen=True, slots=True)
 class PeerWatermarks:
-    """The peer reported watermarks. Informational; see `Session.peer_watermarks`."""
+    """The peer reported watermarks. Informational; see `SyncSession.peer_watermarks`."""
 
     entries: int
 

@@ -84,7 +84,7 @@ from meshnode.wire.stream_state import (
 _Work: TypeAlias = Callable[[], list[Effect]]
 
 
-class Session:
+class SyncSession:
     """Performs the handshake, then routes frames to the sender and the receiver."""
 
     def __init__(self, greeting: HelloInfo, peer: bytes, *, admitted: bool = True) -> None:

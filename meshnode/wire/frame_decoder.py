@@ -32,7 +32,7 @@ from meshnode.limits import (
     OFFER_EVENTS,
     REPORT_SITES,
 )
-from meshnode.model.progress_report import ID_BYTES, Version
+from meshnode.model.progress_report import ID_BYTES, ReportVersion
 from meshnode.model.site import SITE_BYTES
 from meshnode.wire import field_decoder, frames, pairing_code
 from meshnode.wire.comparison_decoder import CHECKSUM_FRAMES, COMPARE_FRAMES
@@ -142,7 +142,7 @@ def _ascending(read_item: FieldReader, most: int) -> FieldReader:
 
 
 _BATCH: Final[Mapping[str, FieldReader]] = {"epoch": _EPOCH, "no": _NUMBER, "clock": _CLOCK, "events": _events}
-_PLAIN_BATCH: Final = field_decoder.struct(frames.Batch, _BATCH)
+_PLAIN_BATCH: Final = field_decoder.struct(frames.BatchFrame, _BATCH)
 _ACK_FIELDS: Final[Mapping[str, FieldReader]] = {
     "epoch": _EPOCH,
     "no": _NUMBER,
@@ -184,19 +184,19 @@ _PHASE: Final = field_decoder.struct(
         **dict.fromkeys(("done", "total"), field_decoder.unsigned(0, COUNTER_MAX)),
     },
 )
-_PHASED_BATCH: Final = field_decoder.struct(frames.Batch, {**_BATCH, "phase": _PHASE})
+_PHASED_BATCH: Final = field_decoder.struct(frames.BatchFrame, {**_BATCH, "phase": _PHASE})
 
 
-def _batch(value: dict[str, Any]) -> frames.Batch:
+def _batch(value: dict[str, Any]) -> frames.BatchFrame:
     """Read a batch that may have the key `phase` (feature `state`)."""
-    batch: frames.Batch = (_PHASED_BATCH if "phase" in value else _PLAIN_BATCH)(value)
+    batch: frames.BatchFrame = (_PHASED_BATCH if "phase" in value else _PLAIN_BATCH)(value)
     return batch
 
 
-def _report_version(value: Any) -> Version:
+def _report_version(value: Any) -> ReportVersion:
     if type(value) is not list or len(value) != 2:
         raise ProtocolError("not a pair of sequence number and digest")
-    return Version(field_decoder.u64(value[0]), field_decoder.byte_string(0, ID_BYTES)(value[1]))
+    return ReportVersion(field_decoder.u64(value[0]), field_decoder.byte_string(0, ID_BYTES)(value[1]))
 
 
 def _byte_strings(most: int) -> FieldReader:

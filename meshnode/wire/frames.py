@@ -13,7 +13,7 @@ import msgspec
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.model.hlc import Hlc
-from meshnode.model.progress_report import Version
+from meshnode.model.progress_report import ReportVersion
 from meshnode.wire.comparison import TableChecksums, TableDescriptor
 
 VERSION: Final = 1
@@ -164,7 +164,7 @@ class Links(Frame, frozen=True, tag="links"):
 class Progress(Frame, frozen=True, tag="progress"):
     """Versions of the progress reports that the sender has, and reports that the peer lacks (feature `progress`)."""
 
-    have: dict[bytes, Version]
+    have: dict[bytes, ReportVersion]
     reports: tuple[bytes, ...]
 
 
@@ -268,7 +268,7 @@ class Phase(msgspec.Struct, frozen=True):
     omits: bool  # history is left out, as the receiver asked
 
 
-class Batch(Frame, frozen=True, tag="batch"):
+class BatchFrame(Frame, frozen=True, tag="batch"):
     """Events in log order, with the sender's causal frontier."""
 
     epoch: bytes
@@ -279,7 +279,7 @@ class Batch(Frame, frozen=True, tag="batch"):
 
 
 class DeflatedBatch(Frame, frozen=True, tag="batch"):
-    """The wire form of a compressed batch (feature `deflate`). It is decoded as a `Batch`."""
+    """The wire form of a compressed batch (feature `deflate`). It is decoded as a `BatchFrame`."""
 
     epoch: bytes
     no: int
@@ -388,7 +388,7 @@ CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEn
 ControlFrame: TypeAlias = (
     Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | IrohRecords | Request | CompareFrame | Bye
 )
-EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
+EventFrame: TypeAlias = Open | BatchFrame | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired
 NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelcome
 
@@ -416,7 +416,7 @@ def encode_frame(frame: Frame) -> bytes:
     fields: dict[str, Any] = {"t": tag_of(frame)}
     for name in frame.__struct_fields__:
         value = getattr(frame, name)
-        if value is None and isinstance(frame, Request | Ack | Batch | DeflatedBatch):
+        if value is None and isinstance(frame, Request | Ack | BatchFrame | DeflatedBatch):
             continue  # unused optional keys are omitted, not null
         fields[name] = value if type(value) in (bytes, str, int) else _plain(value)
     return cbor.encode(fields)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.wire.frames import Answered, Batch, Live, Offer, Records, WatermarkEntry
+from meshnode.wire.frames import Answered, BatchFrame, Live, Offer, Records, WatermarkEntry
 
 BUNDLE_PATH: Final = "bundle"
 """The transport path of bundles, whose cursors are separate from those of connections (SSP/1 §14.1)."""
@@ -16,7 +16,7 @@ BUNDLE_PATH: Final = "bundle"
 PATH: Final = "quic"
 """The transport path of peer connections. Cursors are kept per (peer, path) (SSP/1 §14.1)."""
 
-Content: TypeAlias = Batch | Live | Offer | Records | Answered
+Content: TypeAlias = BatchFrame | Live | Offer | Records | Answered
 """A numbered frame of the event stream."""
 
 
@@ -150,7 +150,7 @@ class ReceivedFrame:
     def load(self) -> int:
         """The cost of ingesting the frame, in events."""
         match self.content:
-            case Batch(events=data) | Live(events=data) | Records(records=data):
+            case BatchFrame(events=data) | Live(events=data) | Records(records=data):
                 return load_of(len(data), sum(map(len, data)))
         return 1
 

@@ -25,7 +25,7 @@ from meshnode.store.log.event_log import HELD
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.sync.effects import Advance, Commit
 from meshnode.sync.resume import holds_more
-from meshnode.wire.frames import Batch, Inbound, Live, Records
+from meshnode.wire.frames import BatchFrame, Inbound, Live, Records
 from meshnode.wire.stream_state import PATH
 from sim.books import name_of
 from sim.conflicts import ConflictsTrue
@@ -427,7 +427,7 @@ class RecordsFirst(Checker):
             if isinstance(frame.content, Records):
                 for record in frame.content.records:
                     self._learn(node, record)
-            elif isinstance(frame.content, Batch | Live):
+            elif isinstance(frame.content, BatchFrame | Live):
                 for data in frame.content.events:
                     self._check(node, side.peer, data)
 

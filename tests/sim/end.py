@@ -1,4 +1,4 @@
-"""Drive a `Session` over a simulated connection, running effects in order and jobs on the writer (see `sync.session`).
+"""Drive a `SyncSession` over a simulated connection, with effects in order and jobs on the writer (see `sync`).
 
 The process may crash before any effect. No state here outlives the connection.
 """
@@ -33,8 +33,8 @@ from meshnode.sync.effects import (
     SendControl,
     SendEvents,
 )
-from meshnode.sync.session import Session
-from meshnode.wire.frames import FEATURE_PROGRESS, Batch, Live, Progress
+from meshnode.sync.session import SyncSession
+from meshnode.wire.frames import FEATURE_PROGRESS, BatchFrame, Live, Progress
 from meshnode.wire.stream_state import PATH, CommitResult
 from sim.network import Side
 from sim.schedule import MS, SECOND, Timer
@@ -49,7 +49,7 @@ class End:
     def __init__(self, process: Process, side: Side, *, admitted: bool) -> None:
         self.process, self.side, self.peer = process, side, side.peer
         self.lane = Lane(process.context, self.peer.site)
-        self.session = Session(process.greeting(self.peer.site), self.peer.site, admitted=admitted)
+        self.session = SyncSession(process.greeting(self.peer.site), self.peer.site, admitted=admitted)
         self.session.linked(process.linked_to, process.wall_ms())  # must be set before the first frame
         self._admitted = admitted
         self._timer: Timer | None = None
@@ -166,7 +166,7 @@ class End:
                     generation=snapshot.generation,
                 )
                 for frame in job.frames
-                if isinstance(frame.content, Batch | Live)
+                if isinstance(frame.content, BatchFrame | Live)
             }
         lane = self.lane
 

@@ -26,7 +26,7 @@ from meshnode.store.sqlite.database import Database
 from meshnode.sync.effects import Commit
 from meshnode.sync.handshake import HelloInfo
 from meshnode.util.file_locks import lock_files
-from meshnode.wire.frames import Batch, Live
+from meshnode.wire.frames import BatchFrame, Live
 from meshnode.wire.stream_state import CommitResult
 from sim.end import End
 from sim.network import Side
@@ -44,7 +44,7 @@ def _events_in(job: Job | None) -> int:
     """Count the events that a job applies."""
     if not isinstance(job, Commit):
         return 0
-    return sum(len(frame.content.events) for frame in job.frames if isinstance(frame.content, Batch | Live))
+    return sum(len(frame.content.events) for frame in job.frames if isinstance(frame.content, BatchFrame | Live))
 
 
 class Died(BaseException):

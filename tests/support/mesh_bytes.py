@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshnode.model.event import Event
-from meshnode.wire.frames import FEATURES, Batch, encode_frame
+from meshnode.wire.frames import FEATURES, BatchFrame, encode_frame
 from support.timed_mesh import TimedMesh, Traffic, full, write_batch
 
 NODES = 8
@@ -41,7 +41,7 @@ class Measured:
 def batch_bytes(events: Sequence[bytes]) -> int:
     """Return the size of an uncompressed batch frame with a full vector clock and its length prefix."""
     clock = {number.to_bytes(16, "big"): 1000 + number for number in range(NODES)}
-    return len(encode_frame(Batch(epoch=bytes(8), no=100, clock=clock, events=list(events)))) + 4
+    return len(encode_frame(BatchFrame(epoch=bytes(8), no=100, clock=clock, events=list(events)))) + 4
 
 
 def title(row: str) -> str:

@@ -1,4 +1,4 @@
-"""A reference driver for `Session`: nodes on real databases, connected in memory, with crash injection.
+"""A reference driver for `SyncSession`: nodes on real databases, connected in memory, with crash injection.
 
 `Node` owns a database and its sessions, like a real node. `Wire` is a connection with two ordered byte streams in each
 direction. It lists its possible next steps; a test runs them in any order, or calls `settle` to run them all.
@@ -43,7 +43,7 @@ from meshnode.sync.effects import (
     SendEvents,
 )
 from meshnode.sync.handshake import HelloInfo
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.wire.frames import FEATURES
 from meshnode.wire.stream_state import PATH
 from support.mesh_context import TestTime
@@ -202,7 +202,7 @@ class Node:
         self.grew()
         return event[0]
 
-    def grew(self, but: Session | None = None) -> None:
+    def grew(self, but: SyncSession | None = None) -> None:
         """Notify every session except `but` that the log has grown."""
         for end in self.ends:
             if end.session is not but and not end.session.closed:
@@ -261,7 +261,7 @@ class End:
             introduce=introduce,
         )
         self.admitted = node.context.membership.key_of(peer.site) is not None
-        self.session = Session(greeting, peer.site, admitted=self.admitted)
+        self.session = SyncSession(greeting, peer.site, admitted=self.admitted)
         self.session.linked(node.linked_to, node.time.now_ms)
         self.lane = Lane(node.context, peer.site)
         node.ends.append(self)

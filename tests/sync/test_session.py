@@ -42,12 +42,12 @@ from meshnode.sync.effects import (
     SendEvents,
 )
 from meshnode.sync.handshake import HelloInfo
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
     Ack,
     After,
-    Batch,
+    BatchFrame,
     Bye,
     Frame,
     Hello,
@@ -105,7 +105,7 @@ def hello(**changes: Any) -> bytes:
 
 
 def staged(no: int, epoch: bytes = EPOCH, events: int = 1) -> StagedFrame:
-    data = encode_frame(Batch(epoch=epoch, no=no, clock={}, events=[b"event"] * events))
+    data = encode_frame(BatchFrame(epoch=epoch, no=no, clock={}, events=[b"event"] * events))
     return StagedFrame(Staged(no, digest(data), events), data)
 
 
@@ -123,7 +123,7 @@ def ack(each: StagedFrame, epoch: bytes = EPOCH, **changes: Any) -> bytes:
 
 
 def batch(no: int, epoch: bytes = PEER_EPOCH, events: tuple[bytes, ...] = (b"x",)) -> bytes:
-    return wire(Batch(epoch=epoch, no=no, clock={}, events=list(events)))
+    return wire(BatchFrame(epoch=epoch, no=no, clock={}, events=list(events)))
 
 
 def controls(effects: list[Effect]) -> list[Frame]:
@@ -148,15 +148,15 @@ def only(kind: type[Any], effects: list[Effect]) -> Any:
     return found[0]
 
 
-def started(state: LinkState | None = None, **changes: Any) -> Session:
+def started(state: LinkState | None = None, **changes: Any) -> SyncSession:
     """Return a session that has read the peer's hello."""
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(state or LinkState(None, None), NOW)
     session.control_untrusted(hello(**changes), NOW)
     return session
 
 
-def resumed(*frames: StagedFrame) -> Session:
+def resumed(*frames: StagedFrame) -> SyncSession:
     """Return a resumed session that has resent these frames and has nothing else to stage."""
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session = started(state, inbound=Inbound(EPOCH, 1, b""))
@@ -175,7 +175,7 @@ def closes(effects: list[Effect]) -> CloseCode:
 
 
 def test_hello_is_first_and_nothing_else_is_sent_before_the_peers() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     assert session.control_untrusted(b"", NOW) == []
     effects = session.start(LinkState(None, InboundStream(PEER_EPOCH, 3, b"d" * 32), requests=(b"\xa0",)), NOW)
     own = controls(effects)
@@ -187,7 +187,7 @@ def test_hello_is_first_and_nothing_else_is_sent_before_the_peers() -> None:
 
 
 def test_introduce_goes_before_the_hello() -> None:
-    session = Session(replace(GREETING, introduce=(b"record",)), PEER)
+    session = SyncSession(replace(GREETING, introduce=(b"record",)), PEER)
     own = controls(session.start(LinkState(None, None), NOW))
     assert [type(each) for each in own] == [Introduce, Hello]
 
@@ -206,7 +206,7 @@ def test_introduce_goes_before_the_hello() -> None:
     ],
 )
 def test_invalid_hellos_close_the_connection(data: bytes, code: CloseCode) -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     assert closes(session.control_untrusted(data, NOW)) == code
     assert session.closed
@@ -214,7 +214,7 @@ def test_invalid_hellos_close_the_connection(data: bytes, code: CloseCode) -> No
 
 
 def test_unknown_keys_of_a_hello_are_ignored() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     value = cbor.decode_untrusted(encode_frame(HELLO))
     assert isinstance(value, dict)
@@ -224,7 +224,7 @@ def test_unknown_keys_of_a_hello_are_ignored() -> None:
 
 def test_a_clock_offset_of_a_minute_is_reported() -> None:
     for offset, noticed in ((59_999, False), (60_000, True), (-60_000, True)):
-        session = Session(GREETING, PEER)
+        session = SyncSession(GREETING, PEER)
         session.start(LinkState(None, None), NOW)
         effects = session.control_untrusted(hello(wall=NOW + offset), NOW)
         assert only(PeerHello, effects).clock_offset_ms == offset
@@ -232,7 +232,7 @@ def test_a_clock_offset_of_a_minute_is_reported() -> None:
 
 
 def test_skewed_hlcs_are_ignored_with_a_notice() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     limit, beyond = Hlc(NOW + SKEW_MS, 0), Hlc(NOW + SKEW_MS + 1, 0)
     effects = session.control_untrusted(hello(hlc=beyond, max_hlc={OWN: beyond, PEER: limit}), NOW)
@@ -246,7 +246,7 @@ def test_skewed_hlcs_are_ignored_with_a_notice() -> None:
 def test_a_later_event_of_our_own_shows_that_we_were_restored() -> None:
     known, later = Hlc(NOW, 4), Hlc(NOW, 5)
     for claimed, restored in ((known, False), (later, True)):
-        session = Session(GREETING, PEER)
+        session = SyncSession(GREETING, PEER)
         session.start(LinkState(None, None, max_hlc=((OWN, known),)), NOW)
         effects = session.control_untrusted(hello(max_hlc={OWN: claimed}), NOW)
         assert [each.claimed for each in effects if isinstance(each, RolledBack)] == [later] * restored
@@ -254,7 +254,7 @@ def test_a_later_event_of_our_own_shows_that_we_were_restored() -> None:
 
 def test_a_restore_is_detected_once_a_slow_clock_is_corrected() -> None:
     for known, restored in ((Hlc(NOW, 4), True), (Hlc(NOW + SKEW_MS + 5, 1), False)):
-        session = Session(GREETING, PEER)
+        session = SyncSession(GREETING, PEER)
         session.start(LinkState(None, None, max_hlc=((OWN, known),)), NOW)
         beyond = Hlc(NOW + SKEW_MS + 5, 0)
         effects = session.control_untrusted(hello(max_hlc={OWN: beyond}), NOW) + session.timer(NOW + 4)
@@ -264,24 +264,24 @@ def test_a_restore_is_detected_once_a_slow_clock_is_corrected() -> None:
 
 
 def test_a_non_member_may_send_only_one_introduce() -> None:
-    session = Session(GREETING, PEER, admitted=False)
+    session = SyncSession(GREETING, PEER, admitted=False)
     effects = session.control_untrusted(wire(Introduce(records=(b"r",))) + hello(), NOW)
     assert effects == [Introduced((b"r",))]
     effects = session.start(LinkState(None, None), NOW)
     assert isinstance(controls(effects)[0], Hello)
     assert only(PeerHello, effects).hello.site == PEER
-    stranger = Session(GREETING, PEER, admitted=False)
+    stranger = SyncSession(GREETING, PEER, admitted=False)
     assert closes(stranger.control_untrusted(hello(), NOW)) == CloseCode.NOT_A_MEMBER
 
 
 def test_event_frames_that_overtake_the_hello_wait_for_it() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     early = wire(Open(epoch=PEER_EPOCH, next=1)) + b"".join(batch(no) for no in range(1, WINDOW_FRAMES + 1))
     assert session.events_untrusted(early, NOW) == []
     commit = only(Commit, session.control_untrusted(hello(), NOW))
     assert [each.no for each in commit.frames] == list(range(1, WINDOW_FRAMES + 1))
-    greedy = Session(GREETING, PEER)
+    greedy = SyncSession(GREETING, PEER)
     greedy.start(LinkState(None, None), NOW)
     assert closes(greedy.events_untrusted(early + batch(WINDOW_FRAMES + 1), NOW)) == CloseCode.LIMIT
 
@@ -290,7 +290,7 @@ def test_event_frames_that_overtake_the_hello_wait_for_it() -> None:
 
 
 def test_a_first_contact_opens_an_epoch_at_genesis_and_stages() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     assert only(NewEpoch, session.control_untrusted(hello(), NOW)) == NewEpoch(None, "genesis")
     effects = session.epoch_opened(OutboundStream(EPOCH, 0, b"", (), 0), NOW)
@@ -304,7 +304,7 @@ def test_a_first_contact_opens_an_epoch_at_genesis_and_stages() -> None:
 def test_a_matching_hello_resends_unsettled_frames_and_settles_nothing() -> None:
     frames = (staged(1), staged(2))
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(state, NOW)
     effects = session.control_untrusted(hello(inbound=Inbound(EPOCH, 3, frames[1].staged.digest)), NOW)
     assert sent_events(effects) == [Open(epoch=EPOCH, next=1)]
@@ -392,7 +392,7 @@ def test_a_nak_of_another_epoch_changes_nothing() -> None:
 
 def test_a_second_rewind_within_a_minute_pauses_the_event_stream() -> None:
     state = LinkState(OutboundStream(EPOCH, 7, b"d" * 32, (), NOW - 10_000), None)
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(state, NOW)
     effects = session.control_untrusted(hello(), NOW)
     assert jobs(effects) == []
@@ -447,7 +447,7 @@ def test_an_ack_that_comes_while_its_epoch_is_replaced_settles_nothing_in_the_ne
 
 
 def test_a_node_that_may_not_publish_sends_no_event_frame_until_it_may() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.publish(False, NOW)
     session.start(LinkState(None, None), NOW)
     assert jobs(session.control_untrusted(hello(), NOW)) == []
@@ -467,7 +467,7 @@ def test_paused_publishing_resumes_in_the_same_epoch() -> None:
 
 
 def test_unreadable_outbound_state_stops_sending_but_not_receiving() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     effects = session.start(LinkState(None, None, outbound_fault="cursor unreadable"), NOW)
     assert only(Notice, effects) == Notice("unreadable-state", "cursor unreadable")
     assert jobs(session.control_untrusted(hello(), NOW)) == []
@@ -510,7 +510,7 @@ def test_a_stream_taken_over_by_another_connection_closes_this_one() -> None:
 
 def test_requests_are_sent_once_and_answered_in_order() -> None:
     ours = encode_frame(Request(id=b"request1", what="site", site=THIRD))
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None, requests=(ours,)), NOW)
     assert frame(ours) in [
         each.data for each in session.control_untrusted(hello(), NOW) if isinstance(each, SendControl)
@@ -585,7 +585,7 @@ def test_bye_carries_the_reason() -> None:
 # --- Receiving.
 
 
-def receiving(state: InboundStream | None = None) -> Session:
+def receiving(state: InboundStream | None = None) -> SyncSession:
     return started(LinkState(None, state))
 
 
@@ -634,7 +634,7 @@ def test_commit_size_is_limited() -> None:
 
 
 def test_uncommitted_bytes_are_counted_and_freed_on_close() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     frames = [batch(no, events=(b"x" * 1_000,)) for no in (1, 2, 3)]
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + frames[0], NOW)
@@ -649,7 +649,7 @@ def test_uncommitted_bytes_are_counted_and_freed_on_close() -> None:
     session.events_untrusted(batch(1, NEXT_EPOCH), NOW)
     session.send_bye(CloseCode.DONE, "")
     assert session.uncommitted_bytes == 0
-    early = Session(GREETING, PEER)
+    early = SyncSession(GREETING, PEER)
     early.start(LinkState(None, None), NOW)
     early.events_untrusted(frames[0], NOW)
     early.send_bye(CloseCode.DONE, "")
@@ -769,9 +769,9 @@ def test_events_from_the_peer_are_scanned_after_a_delay() -> None:
     assert len(jobs(session.timer(due))) == 1
 
 
-def live_session(*frames: StagedFrame) -> Session:
+def live_session(*frames: StagedFrame) -> SyncSession:
     """Return a `resumed` session with the feature `live`, after its first scan for live events."""
-    session = Session(replace(GREETING, features=("live",)), PEER)
+    session = SyncSession(replace(GREETING, features=("live",)), PEER)
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session.start(state, NOW)
     session.control_untrusted(hello(inbound=Inbound(EPOCH, 1, b""), features=("live",)), NOW)
@@ -817,7 +817,7 @@ def test_labels_are_truncated_to_the_frame_limit() -> None:
 
 
 def test_an_agreed_feature_is_understood() -> None:
-    session = Session(replace(GREETING, features=("deflate",)), PEER)
+    session = SyncSession(replace(GREETING, features=("deflate",)), PEER)
     session.start(LinkState(None, InboundStream(PEER_EPOCH, 1, b"")), NOW)
     session.control_untrusted(hello(features=("deflate", "other")), NOW)
     packed = zlib.compress(cbor.encode([b"x"]), wbits=-zlib.MAX_WBITS)

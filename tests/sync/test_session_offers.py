@@ -15,12 +15,12 @@ from meshnode.model.hlc import Hlc
 from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
 from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.offer_delay import EVERYTHING
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import (
     FEATURES,
     Ack,
-    Batch,
+    BatchFrame,
     Frame,
     Hello,
     Inbound,
@@ -51,7 +51,7 @@ HELLO = Hello(
     inbound=Inbound(EPOCH, 1, b""),
     max_hlc={},
 )
-BATCH = encode_frame(Batch(epoch=EPOCH, no=1, clock={}, events=[b"event"]))
+BATCH = encode_frame(BatchFrame(epoch=EPOCH, no=1, clock={}, events=[b"event"]))
 OFFERED = encode_frame(Offer(epoch=EPOCH, no=1, events={THIRD: (1, 0, bytes(16), 1, 0, bytes(16))}))
 A_BATCH, AN_OFFER = Staged(1, digest(BATCH), 1), Staged(1, digest(OFFERED), 2, offers=True)
 
@@ -84,20 +84,20 @@ def advances(effects: list[Effect]) -> bool:
     return any(isinstance(each, Advance) for each in effects)
 
 
-def rested(result: AdvanceResult | None = None, **changes: Any) -> Session:
+def rested(result: AdvanceResult | None = None, **changes: Any) -> SyncSession:
     """Return a session that has resumed its epoch after the peer's hello and finished its first scan."""
-    session = Session(replace(GREETING, **changes), PEER)
+    session = SyncSession(replace(GREETING, **changes), PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     session.control_untrusted(wire(HELLO), NOW)
     session.advanced(result or AdvanceResult(0, (), False, (), seen_to=5), NOW)
     return session
 
 
-def in_flight(each: Staged, data: bytes) -> Session:
+def in_flight(each: Staged, data: bytes) -> SyncSession:
     return rested(AdvanceResult(0, (StagedFrame(each, data),), False, (), seen_to=5))
 
 
-def with_links(session: Session) -> Session:
+def with_links(session: SyncSession) -> SyncSession:
     """Deliver the peer's first list of connections, which watermarks wait for."""
     session.control_untrusted(wire(Links(())), NOW)
     session.advanced(AdvanceResult(0, (), False, None, seen_to=5), NOW)
@@ -108,14 +108,14 @@ def with_links(session: Session) -> Session:
 
 
 def test_links_are_reported_after_the_hello_even_if_empty() -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.linked([THIRD, PEER, FOURTH], NOW)
     effects = session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     assert told(effects) == []
     effects = session.control_untrusted(wire(HELLO), NOW)
     assert told(effects) == [(THIRD, FOURTH)]
     assert next(each for each in effects if isinstance(each, PeerHello)).features == AGREED
-    alone = Session(GREETING, PEER)
+    alone = SyncSession(GREETING, PEER)
     alone.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     assert told(alone.control_untrusted(wire(HELLO), NOW)) == [()]
 
@@ -253,12 +253,12 @@ def told_of(effects: list[Effect]) -> set[bytes]:
     return {entry.site for each in controls(effects) if isinstance(each, Watermarks) for entry in each.entries}
 
 
-def told_when_it_grew(session: Session, at: int) -> set[bytes]:
+def told_when_it_grew(session: SyncSession, at: int) -> set[bytes]:
     assert advance(session.log_grew(at)).watermarks
     return told_of(session.advanced(AdvanceResult(0, (), False, entries(at), seen_to=5), at))
 
 
-def told_by_timer(session: Session, at: int, marks: int) -> set[bytes]:
+def told_by_timer(session: SyncSession, at: int, marks: int) -> set[bytes]:
     assert session.next_timer() == at
     assert advance(session.timer(at)).watermarks
     return told_of(session.advanced(AdvanceResult(0, (), False, entries(marks), seen_to=5), at))
@@ -304,7 +304,7 @@ def test_deferred_watermarks_are_sent_without_further_input() -> None:
 
 @pytest.mark.parametrize("features", [FEATURES, ("deflate",)])
 def test_a_node_that_lost_part_of_its_stream_requests_everything(features: tuple[str, ...]) -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     more = msgspec.structs.replace(HELLO, features=features, inbound=Inbound(EPOCH, 3, b"d" * 32))
     effects = session.control_untrusted(wire(more), NOW)
@@ -313,7 +313,7 @@ def test_a_node_that_lost_part_of_its_stream_requests_everything(features: tuple
 
 @pytest.mark.parametrize(("last_no", "lost"), [(1, True), (2, False)])
 def test_lost_frames_are_detected_in_earlier_epochs(last_no: int, lost: bool) -> None:
-    session = Session(GREETING, PEER)
+    session = SyncSession(GREETING, PEER)
     stream = OutboundStream(b"another.", 0, b"", (), 0)
     session.start(LinkState(stream, None, past_epochs={EPOCH: last_no}), NOW)
     more = msgspec.structs.replace(HELLO, features=FEATURES, inbound=Inbound(EPOCH, 3, b"d" * 32))

@@ -57,7 +57,7 @@ CONTROL = [
 ]
 EVENTS = [
     frames.Open(E8, 1),
-    frames.Batch(E8, 1, {S16: COUNTER_MAX}, [b"", b"x"]),
+    frames.BatchFrame(E8, 1, {S16: COUNTER_MAX}, [b"", b"x"]),
     frames.Records(E8, 2**63 - 2, []),
     frames.Answered(E8, 1, E8),
 ]
@@ -215,7 +215,7 @@ def test_hello_and_introduce_have_their_own_bound(make: Callable[[int], bytes], 
 
 
 def test_batch_bounds() -> None:
-    full = frames.Batch(E8, 1, {n.to_bytes(16, "big"): n for n in range(FRONTIER_SITES)}, [b"e"] * BATCH_EVENTS)
+    full = frames.BatchFrame(E8, 1, {n.to_bytes(16, "big"): n for n in range(FRONTIER_SITES)}, [b"e"] * BATCH_EVENTS)
     assert decode_events_untrusted(frames.encode_frame(full)) == full
     for value in (
         {**plain(full), "events": [b"e"] * (BATCH_EVENTS + 1)},

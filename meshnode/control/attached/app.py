@@ -22,7 +22,7 @@ from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.common import PeerView, Receipt, TableView, Value, Values, table_text
 from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
-from meshnode.control.attached.follower import Follower, is_permanent_error, not_running_message
+from meshnode.control.attached.follower import ProjectionFollower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
 from meshnode.features.apps.projection import Projection
@@ -65,7 +65,7 @@ class Attached(TableAccess):
         self._entered = self._left = False
         self._lock: HomeLock | None = None
         self._storage: Storage | None = None
-        self._follower: Follower | None = None
+        self._follower: ProjectionFollower | None = None
         self._following: asyncio.Task[None] | None = None
 
     # --- lifecycle
@@ -106,7 +106,7 @@ class Attached(TableAccess):
         self._lock = await self._lock_database()
         projection = await asyncio.to_thread(Projection, self._file, self.schema, wall_ms)
         self._storage = Storage(self._file, None)
-        self._follower = Follower(self._home, projection, self._storage.changed)
+        self._follower = ProjectionFollower(self._home, projection, self._storage.changed)
         self._following = asyncio.create_task(self._follower.run(), name="meshnode-attached")
         await self.caught_up(timeout_s=None)
 
@@ -312,7 +312,7 @@ class Attached(TableAccess):
         return table_text(self.schema, self._own(table))
 
     @property
-    def _running(self) -> Follower:
+    def _running(self) -> ProjectionFollower:
         if self._follower is None:
             raise ClosedError("this app is not attached; use `async with attach(…) as app:`")
         return self._follower

@@ -23,7 +23,7 @@ REST_S: Final = 2.0  # retry delay after an error that is unlikely to be transie
 logger = logging.getLogger("meshnode.attached")
 
 
-class Follower:
+class ProjectionFollower:
     """Runs while the app is attached. Notifies `changed` after each page and on connecting or disconnecting."""
 
     def __init__(self, home: Home, projection: Projection, changed: ChangeNotifier) -> None:

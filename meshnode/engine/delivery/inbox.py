@@ -35,7 +35,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import (
     Ack,
     Answered,
-    Batch,
+    BatchFrame,
     Live,
     Offer,
     Records,
@@ -127,8 +127,8 @@ def _receive(
     repeats, fresh = parted
     work = _Work(context, tx, stream, scope, checked)
     for (kind, stage), run in groupby(fresh, key=_kind_of):
-        if kind in (Batch, Live):
-            _commit_batches(work, list(run), stage, author_stream=kind is Batch and stage is not Stage.STATE)
+        if kind in (BatchFrame, Live):
+            _commit_batches(work, list(run), stage, author_stream=kind is BatchFrame and stage is not Stage.STATE)
         else:
             for frame in run:
                 _commit_other(work, frame)
@@ -151,7 +151,7 @@ def _receive(
 
 def _kind_of(frame: ReceivedFrame) -> tuple[type, Stage | None]:
     """Return a frame's type, and its stage if it belongs to a catch-up."""
-    phase = frame.content.phase if isinstance(frame.content, Batch) else None
+    phase = frame.content.phase if isinstance(frame.content, BatchFrame) else None
     return type(frame.content), phase.stage if phase else None
 
 
@@ -177,7 +177,7 @@ def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], stage: Stage |
 
     Live events and current state arrive out of order, so, like relayed events, they advance no watermark (profile §6).
     """
-    context, batches = work.context, [frame.content for frame in frames if isinstance(frame.content, Batch | Live)]
+    context, batches = work.context, [frame.content for frame in frames if isinstance(frame.content, BatchFrame | Live)]
     checked: list[VerificationResult] = []
     for frame, batch in zip(frames, batches, strict=True):
         known = work.checked.get(frame.no)
@@ -206,7 +206,7 @@ def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], stage: Stage |
         work.outcomes.append(_tally(work, frame, judgements, len(batch.events)))
         for site, counter in batch.clock.items():
             clock[site] = max(clock.get(site, 0), counter)
-        if isinstance(batch, Batch) and batch.phase is not None:
+        if isinstance(batch, BatchFrame) and batch.phase is not None:
             record_phase_untrusted(context, work.tx, work.stream.peer, batch.epoch, batch.phase)
     frontier.merge(work.tx, context.site, clock)
 

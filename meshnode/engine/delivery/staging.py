@@ -28,7 +28,7 @@ from meshnode.wire.frames import (
     FEATURE_SCHEMA,
     FEATURE_VOID,
     Answered,
-    Batch,
+    BatchFrame,
     DeflatedBatch,
     Live,
     Offer,
@@ -357,10 +357,12 @@ class FrameStager:
         planner = self._planner
         return min(self.cursor, planner.cursor) if planner is not None and planner.more else self.cursor
 
-    def _batch_of(self, clock: dict[bytes, int], content: BatchContent, phase: Phase | None) -> Batch | DeflatedBatch:
+    def _batch_of(
+        self, clock: dict[bytes, int], content: BatchContent, phase: Phase | None
+    ) -> BatchFrame | DeflatedBatch:
         deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
         if deflated is None:
-            return Batch(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data, phase=phase)
+            return BatchFrame(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data, phase=phase)
         return DeflatedBatch(epoch=self._epoch, no=self._no + 1, clock=clock, deflated=deflated, phase=phase)
 
     def _add(self, items: Items, cbor: bytes) -> None:

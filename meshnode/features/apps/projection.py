@@ -16,7 +16,7 @@ import msgspec
 from meshnode.api.views.apps import ProjectionPage, TableShape
 from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
 from meshnode.features.apps import projection_tables
-from meshnode.features.apps.projection_rows import Feed, IncomingChange, Rows, Sweep
+from meshnode.features.apps.projection_rows import Feed, IncomingChange, Rows, SnapshotPruner
 from meshnode.features.retention.vacuum import vacuum
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
@@ -59,7 +59,7 @@ class Projection:
             self._database.close()
             raise
         self._stored = self.at
-        self._sweep: Sweep | None = None
+        self._sweep: SnapshotPruner | None = None
 
     def apply(self, page: ProjectionPage) -> bool:
         """Apply a page atomically. Return False if the caller must resubscribe from `at`.
@@ -101,7 +101,7 @@ class Projection:
             return False
         return page.epoch == self.at.epoch and page.seq - self._stored.seq < IDLE_PAGES
 
-    def _apply_page(self, tx: Tx, page: ProjectionPage) -> tuple[Attachment, Sweep | None]:
+    def _apply_page(self, tx: Tx, page: ProjectionPage) -> tuple[Attachment, SnapshotPruner | None]:
         begins = page.rows in ("first", "all")
         now, known = self.at, {each.name: each for each in self.at.shapes}
         again = now.site not in ("", page.site) or (self._sweep is None and page.rows in ("more", "last"))
@@ -118,12 +118,12 @@ class Projection:
             if forgot:
                 return msgspec.structs.replace(now.lost(), erasing=True), None
             return msgspec.structs.replace(now, epoch=page.epoch, seq=page.seq), None
-        sweep = Sweep() if begins or self._sweep is None else self._sweep
+        sweep = SnapshotPruner() if begins or self._sweep is None else self._sweep
         return self._apply_snapshot(tx, feed, page, now, sweep)
 
     def _apply_snapshot(
-        self, tx: Tx, feed: Feed, page: ProjectionPage, now: Attachment, sweep: Sweep
-    ) -> tuple[Attachment, Sweep | None]:
+        self, tx: Tx, feed: Feed, page: ProjectionPage, now: Attachment, sweep: SnapshotPruner
+    ) -> tuple[Attachment, SnapshotPruner | None]:
         """Apply a snapshot page: record the differences as changes, and remove the rows that it omits."""
         if now.erasing and page.rows in ("first", "all"):
             tx.execute("DELETE FROM meshnode_changes")  # they contain the erased values

@@ -147,7 +147,7 @@ class Rows:
         row_states.remove(self._tx, self.number, [key_bytes])
 
 
-class Sweep:
+class SnapshotPruner:
     """Removes the rows that a snapshot omits. Each table's rows must arrive in key order."""
 
     def __init__(self) -> None:

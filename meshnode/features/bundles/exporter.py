@@ -41,7 +41,7 @@ from meshnode.wire.frames import (
     EPOCH_BYTES,
     After,
     Answered,
-    Batch,
+    BatchFrame,
     DeflatedBatch,
     Frame,
     Introduce,
@@ -231,7 +231,7 @@ class Pages:
         self.events += len(data)
         deflated = deflated_events(data)
         if deflated is None:
-            return self._numbered(Batch(plan.epoch, self.no + 1, clock, data))
+            return self._numbered(BatchFrame(plan.epoch, self.no + 1, clock, data))
         return self._numbered(DeflatedBatch(plan.epoch, self.no + 1, clock, deflated))
 
     def _numbered(self, part: Frame) -> bytes:

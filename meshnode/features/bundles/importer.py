@@ -18,7 +18,7 @@ from meshnode.features.bundles.ingest import ImportStart, Outcome, verify_frame
 from meshnode.limits import BUNDLE_SCHEMA_BYTES, FRONTIER_SITES
 from meshnode.model.blobs import Blob
 from meshnode.model.site import short_text, site_text
-from meshnode.wire.frames import Answered, Batch, Introduce, Open, Records, Watermarks, digest
+from meshnode.wire.frames import Answered, BatchFrame, Introduce, Open, Records, Watermarks, digest
 from meshnode.wire.stream_state import ReceivedFrame
 
 Read: TypeAlias = tuple[Part, ReceivedFrame | None, Sequence[VerificationResult]]
@@ -100,7 +100,7 @@ class BundleImporter:
         if isinstance(part, Watermarks) and (part.after.epoch, part.after.no) == (self.epoch, self.number):
             self._ended = True
             return part, None, ()
-        if self._ended or not isinstance(part, Batch | Records | Answered):
+        if self._ended or not isinstance(part, BatchFrame | Records | Answered):
             raise self.fault("its frames are out of order")
         if (part.epoch, part.no) != (self.epoch, self.number + 1):
             raise self.fault("its frames are not numbered consecutively")
@@ -112,7 +112,7 @@ class BundleImporter:
     def repeat(self, frame: ReceivedFrame) -> None:
         """Count a frame that an earlier import of this bundle committed."""
         self.repeated += 1
-        if isinstance(frame.content, Batch):
+        if isinstance(frame.content, BatchFrame):
             self.total.verdicts["duplicate"] += len(frame.content.events)
 
     def _decoded(self, data: bytes) -> Part:

@@ -40,7 +40,7 @@ from meshnode.store.delivery.peers import PeerRow
 from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_COVERING, Answered, Batch, Open, Records, Request, WatermarkEntry
+from meshnode.wire.frames import FEATURE_COVERING, Answered, BatchFrame, Open, Records, Request, WatermarkEntry
 from meshnode.wire.stream_state import BUNDLE_PATH, AdoptEpoch, PeerWatermark, ReceivedFrame, StoredAck
 
 _COVERING = frozenset({FEATURE_COVERING})
@@ -175,7 +175,7 @@ def _commit(
     context: Context, tx: Tx, stream: Stream, frame: ReceivedFrame, checked: Sequence[VerificationResult]
 ) -> Outcome:
     outcome, content = Outcome(), frame.content
-    if isinstance(content, Batch):
+    if isinstance(content, BatchFrame):
         first = context.next_position
         judged = commit_events(
             context,
@@ -213,7 +213,7 @@ def commit_schema_records(context: Context, tx: Tx, *, peer: bytes, records: Seq
 def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[VerificationResult]:
     """Verify the signatures of a frame's events. Safe on any thread."""
     snapshot = context.snapshot
-    if snapshot is None or not isinstance(frame.content, Batch):
+    if snapshot is None or not isinstance(frame.content, BatchFrame):
         return ()
     return verify_untrusted(
         frame.content.events,

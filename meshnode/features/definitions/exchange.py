@@ -9,7 +9,7 @@ from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
 from meshnode.engine.schema import column_renames
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.definitions.describe import definition_of
-from meshnode.features.definitions.follow import Follower, Sources, read_sources
+from meshnode.features.definitions.follow import DefinitionFollower, Sources, read_sources
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import origins
@@ -22,7 +22,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
     known = dict(before)
     column_renames.learn_published(context, tx)
     if create:
-        Follower(context, tx, known, shared_file=shared_file).follow(sources)
+        DefinitionFollower(context, tx, known, shared_file=shared_file).follow(sources)
     if context.membership.retired(context.site) is None:
         _publish_tables(context, tx, sources, known)
     if known != before:

@@ -49,7 +49,7 @@ def read_sources(context: Context, tx: Tx) -> Sources:
     return sources
 
 
-class Follower:
+class DefinitionFollower:
     """Applies definitions within one transaction, and records the tables that it creates in `origins`."""
 
     def __init__(self, context: Context, tx: Tx, origins: dict[int, Origin], *, shared_file: bool) -> None:

@@ -20,8 +20,8 @@ from meshnode.model.progress_report import (
     Arrival,
     ReportJob,
     ReportResult,
+    ReportVersion,
     SignedReport,
-    Version,
 )
 from meshnode.wire.frames import Progress
 
@@ -30,7 +30,7 @@ _SMALLEST_RELAYING_MESH: Final = 3
 
 @dataclass(slots=True)
 class _Peer:
-    has: dict[bytes, Version] = field(default_factory=dict)  # only members whose reports it can verify
+    has: dict[bytes, ReportVersion] = field(default_factory=dict)  # only members whose reports it can verify
     announced: set[bytes] = field(default_factory=set)  # members that we have named to it
 
 
@@ -133,5 +133,5 @@ class Gossip:
             if report.version == max((peer.has.get(site, NO_VERSION) for peer in self._peers.values()), default=None)
         ]
 
-    def _version(self, site: bytes) -> Version:
+    def _version(self, site: bytes) -> ReportVersion:
         return self._reports[site].version if site in self._reports else NO_VERSION

@@ -16,7 +16,7 @@ from meshnode.features.progress.report_jobs import active_sites, update_reports
 from meshnode.limits import REPORT_BYTES, REPORT_INTERVAL_MS
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import FEATURE_PROGRESS, Progress
 
@@ -34,7 +34,7 @@ class PeerSession(Protocol):
     """The part of a session driver that the exchange uses."""
 
     link: Link
-    session: Session
+    session: SyncSession
     offered: PeerFilter
 
     @property

@@ -47,7 +47,7 @@ from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
 from meshnode.sync.handshake import HelloInfo
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURE_IROH, FEATURES, NO_HISTORY
@@ -315,7 +315,7 @@ class Network:
             features=FEATURES if self.settings.config.fetch_history else (*FEATURES, NO_HISTORY),
             introduce=() if self._is_known_to(link.site) else self._introduction,
         )
-        session = Session(greeting, link.site, admitted=link.admitted)
+        session = SyncSession(greeting, link.site, admitted=link.admitted)
         session.counts = self._storage.meter.frames
         driver = SessionDriver(link, session, self._storage, self._hooks(), wall_ms)
         driver.publish(self.publishing)

@@ -1,4 +1,4 @@
-"""Run one peer's `Session` over its link, executing its effects in order (profile §8).
+"""Run one peer's `SyncSession` over its link, executing its effects in order (profile §8).
 
 The driver follows the contract of `sync.session`. Stream bytes are sent immediately. Each job is one transaction on the
 writer thread, and the session gets its result only after it is on disk. No driver state outlives the link.
@@ -47,7 +47,7 @@ from meshnode.sync.effects import (
     SendControl,
     SendEvents,
 )
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
@@ -109,7 +109,9 @@ class Hooks:
 class SessionDriver:
     """One live link and its session, from `start` until the link ends."""
 
-    def __init__(self, link: Link, session: Session, storage: Storage, hooks: Hooks, now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, link: Link, session: SyncSession, storage: Storage, hooks: Hooks, now_ms: Callable[[], int]
+    ) -> None:
         self.link = link
         self.session = session
         self.offered = PeerFilter()  # replaced when the hello arrives

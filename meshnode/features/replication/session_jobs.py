@@ -1,4 +1,4 @@
-"""Run the store jobs that a `Session` asks for, on the writer thread."""
+"""Run the store jobs that a `SyncSession` asks for, on the writer thread."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from meshnode.engine.delivery import inbox, outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.sync.effects import Advance, Answer, Commit, Effect, NewEpoch, Resend
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.wire.stream_state import PATH, CommitResult
 
 OutboundJob: TypeAlias = Advance | Resend | NewEpoch | Answer
 
-Reply: TypeAlias = Callable[[Session, int], list[Effect]]
+Reply: TypeAlias = Callable[[SyncSession, int], list[Effect]]
 """Gives a session the outcome of its job, and the time. Call it only once the job is on disk."""
 
 

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.runtime.storage import Storage
 from meshnode.runtime.verifier_pool import VerificationContext
-from meshnode.wire.frames import Batch, Live
+from meshnode.wire.frames import BatchFrame, Live
 from meshnode.wire.stream_state import ReceivedFrame
 
 PendingResults = Future[Sequence[VerificationResult]]
@@ -23,7 +23,7 @@ def verify_frame(storage: Storage, frame: ReceivedFrame) -> PendingResults:
     """Start verifying a frame's events, off the event loop and the writer thread."""
     snapshot = storage.engine.context.snapshot
     assert snapshot is not None
-    assert isinstance(frame.content, Batch | Live)
+    assert isinstance(frame.content, BatchFrame | Live)
     context = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
     return storage.verify(frame.content.events, context)
 
@@ -39,7 +39,7 @@ class VerifyAhead:
         """Start verifying the queued frames, and cancel verification of frames that are no longer queued."""
         before, self._pending = self._pending, {}
         for frame in queued:
-            if isinstance(frame.content, Batch | Live):
+            if isinstance(frame.content, BatchFrame | Live):
                 self._pending[frame.digest] = self._take_or_start(frame, before)
         for gone in before.values():
             gone.cancel()
@@ -49,7 +49,7 @@ class VerifyAhead:
         return {
             frame.no: self._take_or_start(frame, self._pending)
             for frame in frames
-            if isinstance(frame.content, Batch | Live)
+            if isinstance(frame.content, BatchFrame | Live)
         }
 
     def _take_or_start(self, frame: ReceivedFrame, pending: dict[bytes, PendingResults]) -> PendingResults:

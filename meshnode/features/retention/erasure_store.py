@@ -14,7 +14,7 @@ from meshnode.store.log.notices import OTHER_TABLES
 from meshnode.store.sqlite import meta, stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_DEFLATE, Batch
+from meshnode.wire.frames import FEATURE_DEFLATE, BatchFrame
 
 _DEFLATED: Final = cbor.encode("deflated")
 BLANKED = "(removed: a row was forgotten)"
@@ -80,7 +80,7 @@ def _deflated_contains(frame: bytes, key_bytes: bytes) -> bool:
         batch = decode_events_untrusted(frame, frozenset({FEATURE_DEFLATE}))
     except ProtocolError:
         return True  # an unreadable frame may contain the key
-    return isinstance(batch, Batch) and any(key_bytes in event for event in batch.events)
+    return isinstance(batch, BatchFrame) and any(key_bytes in event for event in batch.events)
 
 
 def remove_changes(tx: Tx, table_no: int, key_bytes: bytes) -> None:

@@ -24,7 +24,7 @@ from meshnode.model.formatting import key_text
 BATCH_CHARACTERS: Final = 4 * EVENT_BYTES  # text and blob size per batch, to keep requests small
 ROWS_PER_STEP: Final = 5000  # between progress reports
 
-Batch = list[tuple[int, RowChange]]
+RowBatch = list[tuple[int, RowChange]]
 """Rows with their line numbers."""
 
 
@@ -65,10 +65,10 @@ class CheckedFile:
         decimals.finish()
         report.total = valid
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield the valid rows. Call `check` first."""
         converter = Converter(self.table, self._options)
-        batch: Batch = []
+        batch: RowBatch = []
         characters, count, valid, line = 0, 0, 0, 1
         for row in self._source.rows(ColumnMatcher(self.table, self._options)):
             count, line, change = count + 1, row.line, _converted(row, converter)

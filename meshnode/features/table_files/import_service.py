@@ -16,7 +16,7 @@ from meshnode.api.views.table_files import ImportOptions, TableImport
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError, UsageError
-from meshnode.features.table_files.checked_file import Batch, CheckedFile
+from meshnode.features.table_files.checked_file import CheckedFile, RowBatch
 from meshnode.features.table_files.importer import NOT_ABOUT_A_ROW, WriteFile, import_file, write_batch, write_batches
 from meshnode.features.table_files.records import BadRow, UnreadableError
 from meshnode.features.table_files.report import Report
@@ -65,7 +65,7 @@ class ImportService:
     async def _write_atomically(self, file: CheckedFile, report: Report) -> AsyncGenerator[None]:
         """Write all rows in one transaction, reading the file on the writer thread."""
         abandoned = threading.Event()
-        batch: Batch = []
+        batch: RowBatch = []
 
         def write_all(context: Context, tx: Tx) -> None:
             nonlocal batch

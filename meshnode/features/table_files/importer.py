@@ -12,7 +12,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.common import RowChange, TableView, parse_table, table_text
 from meshnode.api.views.table_files import ImportOptions, TableImport
 from meshnode.errors import ClosedError, FileFormatError, MembershipError, NotFoundError, RegistrationError, UsageError
-from meshnode.features.table_files.checked_file import Batch, CheckedFile
+from meshnode.features.table_files.checked_file import CheckedFile, RowBatch
 from meshnode.features.table_files.columns import folded
 from meshnode.features.table_files.records import BadRow, UnreadableError
 from meshnode.features.table_files.report import Report
@@ -71,7 +71,7 @@ async def write_batches(write: WriteRows, file: CheckedFile, report: Report) -> 
         yield
 
 
-async def write_batch(write: WriteRows, batch: Batch, report: Report) -> None:
+async def write_batch(write: WriteRows, batch: RowBatch, report: Report) -> None:
     """Write rows. If the node refuses them, write each half separately to find the bad ones."""
     try:
         await write(report.table, [row for _, row in batch])

@@ -17,7 +17,7 @@ from meshnode.errors import CorruptStateError
 from meshnode.features.retention.erasure import forget
 from meshnode.store.delivery import offers
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_DEFLATE, FEATURE_OFFER, Batch
+from meshnode.wire.frames import FEATURE_DEFLATE, FEATURE_OFFER, BatchFrame
 from meshnode.wire.stream_state import PATH, AdvanceResult
 
 FEATURES = frozenset({FEATURE_DEFLATE, FEATURE_OFFER})
@@ -52,7 +52,7 @@ def staged(node: Node, peer: bytes) -> AdvanceResult:
 
 def events(result: AdvanceResult) -> list[Sequence[bytes]]:
     frames = [decode_events_untrusted(each.cbor, FEATURES) for each in result.frames]
-    return [frame.events for frame in frames if isinstance(frame, Batch)]
+    return [frame.events for frame in frames if isinstance(frame, BatchFrame)]
 
 
 def test_a_batch_for_two_peers_is_read_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

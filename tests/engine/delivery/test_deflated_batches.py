@@ -13,7 +13,7 @@ from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.features.retention.erasure import forget
 from meshnode.sync.effects import SendEvents
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_DEFLATE, Batch, digest
+from meshnode.wire.frames import FEATURE_DEFLATE, BatchFrame, digest
 from meshnode.wire.stream_state import PATH, OutboundStream, Settlement, StagedFrame
 
 PEER = site_key(2).site
@@ -60,7 +60,7 @@ def test_batches_are_deflated_if_negotiated_and_smaller(node: Node, stream: Outb
     many = [node.write(f"n{number}", "the same text " * 3) for number in range(50)]
     (frame,) = staged(node, stream, DEFLATES, 1)
     batch = decode_events_untrusted(frame.cbor, AGREED)
-    assert isinstance(batch, Batch)
+    assert isinstance(batch, BatchFrame)
     assert batch.events == [event.data for event in many]
     assert len(frame.cbor) < sum(len(event.data) for event in many) / 2
     assert frame.staged.digest == digest(frame.cbor), "of the frame as it is sent"

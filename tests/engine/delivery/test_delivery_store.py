@@ -18,7 +18,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import offers, outbound_stream
 from meshnode.sync.sender import Sender
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import Answered, Batch, Records, Request, digest, encode_frame
+from meshnode.wire.frames import Answered, BatchFrame, Records, Request, digest, encode_frame
 from meshnode.wire.stream_state import (
     PATH,
     AdoptEpoch,
@@ -184,16 +184,16 @@ def test_rejected_indexes_wait_for_the_next_cycle_and_come_first_in_it(node: Nod
     stream = opened(node)
     records, batch = frames_of(advance(node, stream.epoch))
     events = decode_events_untrusted(batch.cbor)
-    assert isinstance(events, Batch)
+    assert isinstance(events, BatchFrame)
     assert frames_of(advance(node, stream.epoch, settles(records, 1), settles(batch, 0, 2), known_no=2)) == ()
     node.write("n9", "x")
     frames = [decode_events_untrusted(each.cbor) for each in frames_of(advance(node, stream.epoch, retry=True))]
-    assert [type(each) for each in frames] == [Records, Batch, Batch]
+    assert [type(each) for each in frames] == [Records, BatchFrame, BatchFrame]
     assert isinstance(frames[0], Records)
     assert len(frames[0].records) == 1
-    assert isinstance(frames[1], Batch)
+    assert isinstance(frames[1], BatchFrame)
     assert frames[1].events == [events.events[0], events.events[2]]
-    assert isinstance(frames[2], Batch)
+    assert isinstance(frames[2], BatchFrame)
     assert len(frames[2].events) == 1
 
 
@@ -217,8 +217,8 @@ def test_a_rewind_sends_the_log_before_rejected_and_requested_events(node: Node)
     again = opened(node, expected=stream.epoch)
     frames = frames_of(advance(node, again.epoch, retry=True))
     contents = [decode_events_untrusted(each.cbor) for each in frames]
-    assert [type(each) for each in contents] == [Records, Batch, Answered]
-    assert isinstance(contents[1], Batch)
+    assert [type(each) for each in contents] == [Records, BatchFrame, Answered]
+    assert isinstance(contents[1], BatchFrame)
     assert contents[1].events == written
     # The rejected events are still queued and are sent again.
     advance(node, again.epoch, *map(settles, frames), known_no=3)
@@ -274,7 +274,7 @@ def test_the_frontier_saturates_and_the_local_slot_is_never_merged(node: Node) -
     open_link(node.context, PEER, PATH)
     node.query("INSERT INTO meshnode_frontier VALUES (?, ?)", node.site, COUNTER_MAX - 1)
     clock = {PEER: COUNTER_MAX, node.site: COUNTER_MAX, b"never met by us!": 5}
-    batch = Batch(epoch=EPOCH, no=1, clock=clock, events=[])
+    batch = BatchFrame(epoch=EPOCH, no=1, clock=clock, events=[])
     receive(node, ReceivedFrame(1, digest(encode_frame(batch)), batch), adopt=AdoptEpoch(EPOCH, 1))
     slots = "SELECT counter FROM meshnode_frontier WHERE site = ?"
     assert node.query(slots, PEER) == [(COUNTER_MAX,)]
@@ -320,7 +320,7 @@ def test_requested_events_are_resent_and_then_marked_answered(
     answer = [decode_events_untrusted(each.cbor) for each in frames_of(advance(node, stream.epoch, known_no=2))]
     assert isinstance(answer[-1], Answered)
     assert answer[-1].id == asked.id
-    offered = [event for each in answer[:-1] if isinstance(each, Batch) for event in each.events]
+    offered = [event for each in answer[:-1] if isinstance(each, BatchFrame) for event in each.events]
     assert offered == [events[title] for title in titles]
     assert outbox.queue_answer(node.context, PEER, PATH, asked)  # staged already: nothing is queued twice
     assert node.query("SELECT count(*) FROM meshnode_answers") == [(0,)]
@@ -338,7 +338,7 @@ def test_a_request_brings_the_peers_own_events(node: Node) -> None:
     node.crash()
     again = opened(node, expected=stream.epoch)
     frames = [decode_events_untrusted(each.cbor) for each in frames_of(advance(node, again.epoch))]
-    assert [type(each) for each in frames] == [Records, Batch, Answered]
+    assert [type(each) for each in frames] == [Records, BatchFrame, Answered]
     assert records.staged.items == len(node.query("SELECT 1 FROM meshnode_records"))
 
 
@@ -368,7 +368,7 @@ def test_our_own_history_is_requested_once(node: Node) -> None:
 
 
 def received(no: int, epoch: bytes = EPOCH, *events: bytes) -> ReceivedFrame:
-    batch = Batch(epoch=epoch, no=no, clock={}, events=list(events))
+    batch = BatchFrame(epoch=epoch, no=no, clock={}, events=list(events))
     return ReceivedFrame(no, digest(encode_frame(batch)), batch)
 
 

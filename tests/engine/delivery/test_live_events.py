@@ -43,7 +43,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Advance, NewEpoch
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURES, Batch, Live, Records, digest, encode_frame
+from meshnode.wire.frames import FEATURES, BatchFrame, Live, Records, digest, encode_frame
 from meshnode.wire.stream_state import PATH, AdoptEpoch, AdvanceResult, ReceivedFrame, Settlement, StagedFrame
 
 PEER = site_key(2).site
@@ -93,7 +93,7 @@ class Stream:
         live_room: int = LIVE_FRAMES,
         settle: int = 0,
         rejected: Sequence[int] = (),
-    ) -> list[Batch | Live | Records]:
+    ) -> list[BatchFrame | Live | Records]:
         """Settle the given number of frames, stage more, and return what was staged."""
         settled, self.in_flight = self.in_flight[:settle], self.in_flight[settle:]
         result = outbox.advance(
@@ -125,7 +125,7 @@ class Stream:
             if not frames:
                 return events
             for frame in frames:
-                events.extend(frame.events if isinstance(frame, Batch) else [])
+                events.extend(frame.events if isinstance(frame, BatchFrame) else [])
         raise AssertionError("the stream does not come to rest")
 
 
@@ -147,7 +147,7 @@ def test_new_writes_overtake_a_backlog_and_are_resent_in_order(node: Node) -> No
     assert live.events == written
     assert [each.staged.live for each in stream.in_flight] == [False, True]
     first = decode_events_untrusted(stream.in_flight[0].cbor)
-    assert isinstance(first, Batch)
+    assert isinstance(first, BatchFrame)
     assert first.events + stream.caught_up() == backlog + written
 
 
@@ -157,7 +157,7 @@ def test_without_a_live_window_events_go_in_log_order(node: Node) -> None:
     stream.in_flight.clear()
     node.write("new", "value")
     (plain,) = stream.advance(live_room=0)
-    assert isinstance(plain, Batch)
+    assert isinstance(plain, BatchFrame)
     assert plain.events == backlog[:2]
 
 
@@ -224,7 +224,7 @@ def test_a_live_event_does_not_overtake_a_record(node: Node) -> None:
     node.write("new", "value")
     assert stream.advance(room=0) == []
     kinds = [type(each) for each in stream.advance(room=2)]
-    assert kinds == [Records, Live, Batch]
+    assert kinds == [Records, Live, BatchFrame]
 
 
 def test_a_live_frame_moves_the_cursor_past_filtered_events(node: Node) -> None:
@@ -261,7 +261,7 @@ def test_a_rejected_live_event_is_resent_only_with_the_backlog(node: Node) -> No
 
 
 def received(no: int, *events: Event, live: bool = False) -> ReceivedFrame:
-    shape = Live if live else Batch
+    shape = Live if live else BatchFrame
     content = shape(epoch=b"peer-epo", no=no, clock={}, events=[event.data for event in events])
     return ReceivedFrame(no, digest(encode_frame(content)), content)
 

@@ -26,7 +26,7 @@ from meshnode.store.delivery import offers, outbound_stream
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.formats import MIGRATIONS
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
-from meshnode.wire.frames import FEATURE_OFFER, Ack, Batch, Frame, Offer, Records, Request, digest, encode_frame
+from meshnode.wire.frames import FEATURE_OFFER, Ack, BatchFrame, Frame, Offer, Records, Request, digest, encode_frame
 from meshnode.wire.offer_encoding import OfferedEvent, pack, unpack
 from meshnode.wire.stream_state import (
     PATH,
@@ -109,7 +109,7 @@ def read(each: StagedFrame) -> Frame:
 
 def sent(result: AdvanceResult) -> list[Sequence[bytes]]:
     """Return the events in all batches."""
-    return [frame.events for each in result.frames if isinstance(frame := read(each), Batch)]
+    return [frame.events for each in result.frames if isinstance(frame := read(each), BatchFrame)]
 
 
 def offered(result: AdvanceResult) -> list[list[OfferedEvent]]:
@@ -146,8 +146,8 @@ def receive(node: Node, peer: bytes, *contents: Frame) -> list[Ack]:
     return acks  # type: ignore[return-value]
 
 
-def batch(peer: bytes, *events: Event) -> Batch:
-    return Batch(epoch=peer[:8], no=0, clock={}, events=[event.data for event in events])
+def batch(peer: bytes, *events: Event) -> BatchFrame:
+    return BatchFrame(epoch=peer[:8], no=0, clock={}, events=[event.data for event in events])
 
 
 def offer(peer: bytes, *events: OfferedEvent) -> Offer:
@@ -734,13 +734,13 @@ def test_a_batch_clock_lists_only_counters_that_are_new_to_the_peer(nodes: list[
     def clock(linked: Iterable[bytes] = ()) -> set[bytes]:
         node.write("own", "x")
         result = stream.advance(linked=linked)
-        (each,) = [frame for each in result.frames if isinstance(frame := read(each), Batch)]
+        (each,) = [frame for each in result.frames if isinstance(frame := read(each), BatchFrame)]
         stream.settle(result, linked=linked)
         return set(each.clock)
 
     def rise(counter: int) -> None:
         slots = {PEER: counter, AUTHOR: counter, OTHER: counter}
-        receive(node, AUTHOR, Batch(epoch=AUTHOR[:8], no=0, clock=slots, events=[author.write("a", "x").data]))
+        receive(node, AUTHOR, BatchFrame(epoch=AUTHOR[:8], no=0, clock=slots, events=[author.write("a", "x").data]))
         stream.settle(stream.advance(offer_to=NOW), offer_to=NOW)
 
     assert clock() == {node.site}

@@ -27,7 +27,7 @@ from meshnode.store.delivery.backlog import backlog
 from meshnode.store.log import watermarks
 from meshnode.sync.effects import Advance, NewEpoch, SendControl, SendEvents
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
-from meshnode.wire.frames import FEATURE_COVERING, FEATURES, Batch, Watermarks
+from meshnode.wire.frames import FEATURE_COVERING, FEATURES, BatchFrame, Watermarks
 from meshnode.wire.stream_state import PATH
 
 OTHER = ("main", "other")
@@ -413,7 +413,7 @@ def test_a_request_is_answered_a_bounded_step_at_a_time(
     fresh = wire.left.effects[before:]
     assert sum(isinstance(each, Advance) for each in fresh) >= 30 // 4
     batches = [decode_events_untrusted(each.data[4:]) for each in fresh if isinstance(each, SendEvents)]
-    assert max(len(each.events) for each in batches if isinstance(each, Batch)) == 4
+    assert max(len(each.events) for each in batches if isinstance(each, BatchFrame)) == 4
     assert len(right.rows()) == 30
     assert count(right, "requests") == count(left, "answers") == 0
 

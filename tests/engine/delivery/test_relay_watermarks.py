@@ -24,7 +24,7 @@ from meshnode.wire.frames import (
     WHAT_TABLE,
     After,
     Answered,
-    Batch,
+    BatchFrame,
     Request,
     WatermarkEntry,
     Watermarks,
@@ -57,7 +57,7 @@ def hlc(node: Node, ms: int) -> Hlc:
 
 
 def frame(no: int, *events: Event) -> ReceivedFrame:
-    content = Batch(epoch=EPOCH, no=no, clock={}, events=[event.data for event in events])
+    content = BatchFrame(epoch=EPOCH, no=no, clock={}, events=[event.data for event in events])
     return ReceivedFrame(no, digest(encode_frame(content)), content)
 
 

@@ -25,7 +25,7 @@ from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Commit
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_LIVE, FEATURE_STATE, FEATURES, NO_HISTORY, Batch, Stage
+from meshnode.wire.frames import FEATURE_LIVE, FEATURE_STATE, FEATURES, NO_HISTORY, BatchFrame, Stage
 
 ROWS, VERSIONS = 12, 4
 WITHOUT_LIVE = tuple(each for each in FEATURES if each != FEATURE_LIVE)  # live frames would repeat the newest events
@@ -70,7 +70,7 @@ def run_until(wire, stage, done=0):
 
 def received(end):
     frames = [frame.content for job in end.effects if isinstance(job, Commit) for frame in job.frames]
-    return [event for each in frames if isinstance(each, Batch) for event in each.events]
+    return [event for each in frames if isinstance(each, BatchFrame) for event in each.events]
 
 
 def gaps(node):

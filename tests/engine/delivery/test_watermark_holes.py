@@ -25,7 +25,7 @@ from meshnode.wire.frames import (
     WHAT_TABLE,
     After,
     Answered,
-    Batch,
+    BatchFrame,
     Request,
     WatermarkEntry,
     Watermarks,
@@ -66,7 +66,7 @@ def written(author: Node, ms: int, table: str = "notes") -> Event:
 
 
 def batch(no: int, *events: Event) -> ReceivedFrame:
-    content = Batch(epoch=EPOCH, no=no, clock={}, events=[event.data for event in events])
+    content = BatchFrame(epoch=EPOCH, no=no, clock={}, events=[event.data for event in events])
     return ReceivedFrame(no, digest(encode_frame(content)), content)
 
 

@@ -19,7 +19,7 @@ from support.verbs import call
 from meshnode import Attached, BlockingAttached, Home, Node, Where, attach, join
 from meshnode.api.views.apps import ProjectionPage, RowWrite
 from meshnode.control.address import control_address
-from meshnode.control.attached.follower import Follower
+from meshnode.control.attached.follower import ProjectionFollower
 from meshnode.control.client import ControlClient
 from meshnode.errors import (
     BusyError,
@@ -43,7 +43,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
         yield node
 
 
-def follower(app: Attached) -> Follower:
+def follower(app: Attached) -> ProjectionFollower:
     assert app._follower is not None
     return app._follower
 

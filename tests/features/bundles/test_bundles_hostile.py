@@ -22,7 +22,7 @@ from meshnode.limits import FRAME_BYTES, REQUESTS_PER_PEER
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, mesh_tag
-from meshnode.wire.frames import After, Answered, Batch, Frame, Inbound, Open, Records, WatermarkEntry, Watermarks
+from meshnode.wire.frames import After, Answered, BatchFrame, Frame, Inbound, Open, Records, WatermarkEntry, Watermarks
 
 EPOCH = b"epoch..."
 UNUSED = "nothing was imported"
@@ -145,7 +145,7 @@ def test_a_sealed_but_malformed_bundle_is_rejected(
 
 def test_frames_before_a_malformed_one_are_imported_once(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
-    good = Batch(EPOCH, 1, {}, [left.event("n2", "Bread").data])
+    good = BatchFrame(EPOCH, 1, {}, [left.event("n2", "Bread").data])
     with pytest.raises(BundleError, match="first 1 frames were imported"):
         take(right, written(tmp_path / "x", left.key, [head(left.key), Open(EPOCH, 1), good, DEEP]))
     assert right.rows() == {"n2": "Bread"}
@@ -161,7 +161,7 @@ def test_events_are_validated_individually(nodes: tuple[Node, Node], tmp_path: P
     good = left.event("n2", "Bread")
     forged = good.data[:-1] + bytes([good.data[-1] ^ 1])
     events = [b"", b"\xff" * 9, stranger.data, forged, left.event("n3", None, hlc=Hlc(2**63, 0)).data, good.data]
-    parts = [head(left.key), Open(EPOCH, 1), Records(EPOCH, 1, [b"junk"]), Batch(EPOCH, 2, {bytes(16): 9}, events)]
+    parts = [head(left.key), Open(EPOCH, 1), Records(EPOCH, 1, [b"junk"]), BatchFrame(EPOCH, 2, {bytes(16): 9}, events)]
     taken = take(right, written(tmp_path / "x", left.key, parts))
     assert taken.verdicts == {
         "applied": 1,
@@ -201,8 +201,8 @@ def test_a_file_that_changes_between_reads_is_detected(nodes: tuple[Node, Node],
     left = nodes[0]
     file, other = tmp_path / "x", tmp_path / "y"
     events = [left.event(f"n{number}", "Bread").data for number in range(2)]
-    written(other, left.key, [head(left.key), Open(EPOCH, 1), Batch(EPOCH, 1, {}, events[:1])])
-    written(file, left.key, [head(left.key), Open(EPOCH, 1), Batch(EPOCH, 1, {}, events)])
+    written(other, left.key, [head(left.key), Open(EPOCH, 1), BatchFrame(EPOCH, 1, {}, events[:1])])
+    written(file, left.key, [head(left.key), Open(EPOCH, 1), BatchFrame(EPOCH, 1, {}, events)])
     with closing(BundleReader(file)) as reader:
         assert reader.check(MESH_ID).frames == 2
         file.write_bytes(other.read_bytes())

@@ -5,7 +5,7 @@ from support.nodes import linked, until
 
 from meshnode import BehindError
 from meshnode.errors import CloseCode
-from meshnode.sync.session import Session
+from meshnode.sync.session import SyncSession
 from meshnode.testing import LocalMesh
 
 
@@ -14,8 +14,8 @@ async def site_of(node):
 
 
 def withhold_backlog(monkeypatch, site):
-    real = Session.awaits_backlog.fget
-    monkeypatch.setattr(Session, "awaits_backlog", property(lambda session: session.peer == site or real(session)))
+    real = SyncSession.awaits_backlog.fget
+    monkeypatch.setattr(SyncSession, "awaits_backlog", property(lambda session: session.peer == site or real(session)))
 
 
 async def test_a_device_has_not_caught_up_while_any_connected_member_is_still_sending(monkeypatch):

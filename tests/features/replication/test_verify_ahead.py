@@ -7,13 +7,13 @@ from concurrent.futures import Future
 
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.features.replication.verify_ahead import VerifyAhead, verified
-from meshnode.wire.frames import Answered, Batch
+from meshnode.wire.frames import Answered, BatchFrame
 from meshnode.wire.stream_state import ReceivedFrame
 
 
 def frame(no: int, epoch: bytes = b"epoch..1") -> ReceivedFrame:
     """Build an empty batch."""
-    return ReceivedFrame(no, epoch + bytes([no]), Batch(epoch=epoch, no=no, clock={}, events=[]))
+    return ReceivedFrame(no, epoch + bytes([no]), BatchFrame(epoch=epoch, no=no, clock={}, events=[]))
 
 
 class Pool:

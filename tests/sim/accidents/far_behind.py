@@ -10,7 +10,7 @@ from meshnode.limits import LIVE_BACKLOG
 from meshnode.store.delivery import catch_ups
 from meshnode.store.log import history_gaps
 from meshnode.sync.effects import Commit
-from meshnode.wire.frames import Batch, Stage
+from meshnode.wire.frames import BatchFrame, Stage
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of
 from sim.node import Node
@@ -27,7 +27,7 @@ class MissingHistoryIsKnown(Checker):
     def after(self, node, name, side, job, outcome):
         if not isinstance(job, Commit) or side is None or not isinstance(side.peer, Node) or outcome is None:
             return
-        batches = [each.content for each in job.frames if isinstance(each.content, Batch) and each.content.phase]
+        batches = [each.content for each in job.frames if isinstance(each.content, BatchFrame) and each.content.phase]
         for batch in batches:
             self.world.happened[STATE] += batch.phase.stage is Stage.STATE
             self.world.happened[DONE] += batch.phase.stage is Stage.DONE
