@@ -1,6 +1,21 @@
 """The receiving half of a session: frame ordering, acks and naks (profile §8, "Receiver"). Pure.
 
-Accepted frames go to the store one `Commit` at a time. A frame is acknowledged only once it is durable.
+Frames are accepted strictly in order, queued, and handed to the store one `Commit` at a time. A frame is acknowledged
+only once it is durable, because the ack lets the sender move its cursor for good. `_next` runs ahead of the disk, so
+the next frames can arrive and be verified during a commit.
+
+================================================  ===============================================
+frame                                             answer
+================================================  ===============================================
+the next one                                      queue it; its ack follows the commit
+a repeat of an uncommitted frame                  nothing; its ack is still to come
+a repeat of a committed frame                     its stored ack, which the sender may have missed
+a repeat with another digest, or too old to know  a nak for the next frame
+a later one                                       a nak for the next frame
+one of another epoch                              a nak for frame 0
+================================================  ===============================================
+
+Every frame in flight behind a gap would cause the same nak, and each nak a resend, so a gap gets only one.
 """
 
 from __future__ import annotations

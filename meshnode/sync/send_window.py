@@ -2,6 +2,10 @@
 
 A live event queues behind everything in flight. The protocol limits only the number of frames, so this module also
 limits their processing time, estimated from the rate of acks.
+
+That rate shows the peer's speed only while the peer is the bottleneck. A sample is therefore discarded if the sender
+had nothing more to send. If the window ran empty while there was more, the window was the bottleneck, and it grows by
+a fixed factor. Otherwise it moves towards what the peer processes in `WINDOW_MS` plus the shortest round trip.
 """
 
 from __future__ import annotations

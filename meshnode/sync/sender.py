@@ -1,7 +1,42 @@
 """The sending half of a session: staging, acks and naks (profile §8, "Sender"). Pure.
 
-Inputs record pending work, and `pump` turns it into one store job at a time, so results arrive in order. A cursor moves
-only in the job that settles a matching ack.
+A stream is a sequence of numbered frames within an *epoch*. A frame is *staged* (stored) before it is sent, and
+*settled* when the peer acknowledges its number and digest. Only that ack moves the stored cursor past the frame's
+events, so a crash or a lost connection can repeat events but never skip them. When the two sides disagree about the
+frames, the sender discards the staged ones and opens a new epoch. It starts at the *settled* cursor if the peer still
+has everything that it acknowledged, and otherwise at *genesis*, the beginning of the log.
+
+`Sender` mirrors the stored stream and does no I/O. Inputs only record pending work. `pump` turns that work into one
+store job at a time (`_busy`), so results arrive in order and many inputs share one transaction.
+
+The phase is not one variable, because the conditions overlap: a held stream may also need a new epoch, and must
+remember that. The first row that applies decides the next job:
+
+=========  ===============  ======================================  ==========================================
+phase      condition        jobs                                    ends
+=========  ===============  ======================================  ==========================================
+waiting    not `_greeted`   none                                    with the peer's hello
+stopped    `_stopped`       settle acks                             at the next cycle, unless it is also held
+held       `_held`          settle acks                             with `hold(False)`
+opening    `_opening`       settle acks, `NewEpoch` at `_open_at`   with `epoch_opened`
+resending  `_resend_from`   settle acks, `Resend`                   when the job starts
+streaming  otherwise        `Answer` each request, then `Advance`   with one of the inputs below
+=========  ===============  ======================================  ==========================================
+
+==========================================================  ========================================================
+input                                                       next phase
+==========================================================  ========================================================
+a hello from which the stream can resume (`sync.resume`)    resending if frames are unsettled, otherwise streaming
+any other hello                                             opening at genesis
+a nak for a settled frame: the peer has lost data           opening at genesis
+a nak for a staged frame                                    resending
+a nak for a frame that was never staged                     opening at the settled cursor
+staged frames that the policy or the peer no longer allows  opening at the settled cursor
+`stop`: the stored stream is unreadable                     stopped, then opening at the settled cursor
+`hold(True)`: this node may be a duplicate                  held, then as after the hello
+==========================================================  ========================================================
+
+A peer could make this node replay its log endlessly, so the epochs that a peer forces are rate-limited (`_reopen`).
 """
 
 from __future__ import annotations
@@ -46,29 +81,30 @@ class Sender:
     """The in-memory state of one outbound stream. `stop` and `hold` pause it without changing stored state."""
 
     def __init__(self, outbound: OutboundStream | None, past_epochs: Iterable[bytes]) -> None:
+        # The stored stream, including acks that no job has settled yet.
         self._epoch: bytes | None = None
         self._settled_no = 0
         self._settled_digest = b""
         self._unsettled: deque[Staged] = deque()
         self._rewound_ms = 0
         self._replaces: tuple[ReplacedEpoch, ...] = ()
-        self._past = set(past_epochs)
+        self._past = set(past_epochs)  # late acks for these are ignored, not errors
         if outbound is not None:
             self._load(outbound)
-        self._known_no = self._last_no()
+        self._known_no = self._last_no()  # the last frame known to be staged
         # Pending work, which `pump` turns into jobs.
         self._acks: list[Settlement] = []
         self._opening: RewindPoint | None = None
         self._open_at = 0
-        self._reopened_at: int | None = None
+        self._reopened_at: int | None = None  # the last forced epoch, until a frame is settled
         self._resend_from: int | None = None
         self._requests: deque[Request] = deque()
-        self._stage = False
+        self._stage = False  # the log may have something to send
         self._fresh = False  # there may be live events to send
         self._lazy_at: int | None = None
-        self._retry = False
-        self._watermarks = False
-        self._watermarks_asked = False
+        self._retry = False  # the next staging also offers rejected events again
+        self._watermarks = False  # a report is wanted
+        self._watermarks_asked = False  # the running job was asked for one
         self._watermarks_refused = False  # they cannot be reported until another ack arrives
         self._watermarks_at = 0
         # Feature `offer`.
@@ -304,7 +340,8 @@ class Sender:
         if self._watermarks_asked:
             self._watermarks_refused = result.watermarks is None
             if self._watermarks_refused:
-                self._watermarks, self._watermarks_at = True, now_ms
+                self._watermarks = True
+                self._watermarks_at = now_ms
         if self._offer_delay is not None and result.seen_to is not None:
             self._offer_delay.noted(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
         fresh = self._learn(result.frames)
@@ -336,7 +373,8 @@ class Sender:
         self._opening = None
         self._resend_from = None
         self._stage = self._retry = True
-        self._live_after, self._fresh = 0, self._live
+        self._live_after = 0
+        self._fresh = self._live
         self._window.forget_all()
         return [] if self._held else [self._open_frame()]
 

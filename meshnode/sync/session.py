@@ -1,4 +1,26 @@
-"""The sans-I/O state machine for one authenticated connection (profile §8). `meshnode.sync` describes its use."""
+"""The sans-I/O state machine for one authenticated connection (profile §8). `meshnode.sync` describes its use.
+
+A connection carries two independent event streams, one in each direction, and a control stream for the hellos, acks,
+naks, requests and watermarks. `Sender` and `Receiver` each own one direction. The session decodes frames, routes them,
+and passes through these stages:
+
+========  ==================  ===================================================================
+stage     condition           the peer's frames
+========  ==================  ===================================================================
+unknown   not `_admitted`     only an `introduce` is accepted; the driver decides on its records
+loading   `_sender` is None   are kept until `start` brings the stored state
+greeting  `hello` is None     the hello must come next; event frames are kept until it does
+running   otherwise           are routed to the sender and the receiver
+leaving   `_leaving`          the peer said `bye`, so no more jobs start
+closed    `_closed`           are ignored
+========  ==================  ===================================================================
+
+Frames must be kept because the peer does not wait for this node's disk, and because QUIC does not order one stream
+against another: events can overtake the hello that lists their features.
+
+Inputs that can cause work go through `_guarded`, which turns a ProtocolError into a `Close` and then starts the jobs
+that are due. `_guarded(list, now_ms)` processes no input and only starts jobs.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,20 @@
 
 Like live events, the current state goes ahead of the cursors without moving them. The stream then reads the log in
 order as usual, and only skips what went ahead on this connection, or history that the peer declined.
+
+=======  ===============  ======================================================  ============
+stage    property         work                                                    last frame
+=======  ===============  ======================================================  ============
+state    `sends_state`    find the events of the current rows, and send them      `STATE_SENT`
+history  `sends_history`  send the log in order                                   `CAUGHT_UP`
+=======  ===============  ======================================================  ============
+
+The progress exists three times. The stored `Sending` counts acknowledged frames, so a catch-up resumes after a
+disconnect. `CatchUp._progress` adds the frames in flight, to decide what to stage next. `_Plan` holds the positions
+that went ahead, in memory only: without it, the stream sends them again.
+
+Leaving out history is the one step that loses information. It waits until the peer has acknowledged the state, and is
+given up if the peer rejected or dropped any of it, or if no history cut can be signed to say what is missing.
 """
 
 from __future__ import annotations

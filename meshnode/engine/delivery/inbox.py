@@ -1,7 +1,16 @@
 """Commit received frames and their acks in one transaction (profile §8).
 
 The log, rows, records, notices, high-water mark, acks, frontier and HLC commit atomically, and an ack is sent only
-afterwards (NEOTH commit contract).
+afterwards (NEOTH commit contract). After a crash, a frame is therefore either unknown and sent again, or known together
+with its ack. A repeat gets that stored ack instead of being validated again, since the ack says which events were
+rejected and the answer might differ by now.
+
+`sync.receiver` has already put the frames in order, but from its own copy of the stream's state. The order is checked
+again here, because another connection to the same peer may have moved the stream. Connections are numbered, so that
+a late job of an older one cannot replace the epoch of a newer one.
+
+Frames apply in order, so a membership record takes effect before the events that it authorizes. The peer's watermarks
+apply last: they claim that everything up to them has been delivered.
 """
 
 from __future__ import annotations

@@ -1,7 +1,15 @@
 """The sender's transactions: settle acks, stage and resend frames, open epochs and queue answers (profile §8).
 
-The stored stream is authoritative: a job for any other epoch changes nothing and returns None. Only `advance` moves a
-cursor forward, past acknowledged frames or, if nothing is in flight, past filtered events.
+A stream stores its settled cursors and its staged frames. Each frame has its exact bytes, so that a resend has the same
+digest, and the cursors that hold once it is acknowledged. Settling an ack adopts those cursors and deletes the frame.
+Events that the ack rejects or wants go to the resend queue in the same transaction, so one bad event neither blocks the
+stream nor gets lost.
+
+Only `advance` moves a cursor forward: past acknowledged frames or, if nothing is in flight, past filtered events. A new
+epoch discards the staged frames. Their events are still beyond the settled cursors, or return to the resend queue.
+
+The stored stream is authoritative, because two sessions with one peer can overlap: a job for any other epoch changes
+nothing and returns None.
 """
 
 from __future__ import annotations

@@ -1,7 +1,23 @@
 """Build and store a stream's next frames, each with the cursors that follow it (profile §8).
 
-The order is: new records, resent records, live events, queued resends, current state, new events, offers, `answered`.
-An event therefore never overtakes the record that authorizes it.
+A `FrameStager` lives for one transaction. It continues from the last staged frame, and takes from these sources in
+order until the window is full:
+
+=======================  ==========================================================================
+source                   why here
+=======================  ==========================================================================
+new and resent records   an event must never overtake the record that authorizes it
+live events              they are meant to overtake the backlog, and have their own room
+queued resends           the peer wanted or requested them, or has yet to accept them
+current state            the peer becomes usable before the history arrives
+new events, then offers  the log in order: `cursor` for events, `offer_cursor` for offered ones
+the end of a catch-up    it tells the peer that the history has been sent
+`answered`               it tells the peer that everything it requested has been sent
+=======================  ==========================================================================
+
+Staging runs on the writer thread, so every scan is bounded, even if the peer's filter lets nothing through. The
+`_pending` and `_left` flags mark a scan that has to continue in another transaction. Until then the stream is not
+`caught_up` and reports no watermarks, which would claim events that are not staged yet.
 """
 
 from __future__ import annotations

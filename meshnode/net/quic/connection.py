@@ -1,7 +1,25 @@
 """One QUIC connection: its handshake, streams and shutdown (profile §7).
 
-Peer input is delivered to the link, closes the connection, or is ignored. On each wake-up, `settle` processes the
-events of all received datagrams and then transmits once.
+Peer input is delivered to the link, closes the connection, or is ignored. Receiving and writing only change aioquic's
+state. The endpoint then calls `settle`, which processes the events of all received datagrams and transmits once, so
+that acks and replies share packets.
+
+===========  =============  ==========================================================================
+state        condition      meaning
+===========  =============  ==========================================================================
+handshaking  initially      the peer is unknown, so the bytes that it may send are limited
+handshaken   `_handshaken`  TLS is complete, and the owner has been given the peer's certificates
+usable       `usable`       the peer is accepted, and stream data goes to `sink`
+closing      `closing`      this side has decided to close, and discards stream data
+ended        `ending`       the sink and the owner have been told, exactly once
+gone         after `_gone`  the timer is cancelled and the connection ids are released
+===========  =============  ==========================================================================
+
+In TLS 1.3 the dialer finishes its handshake before the acceptor has seen the dialer's certificate. An outgoing
+connection therefore becomes usable only when the acceptor confirms the handshake or sends data.
+
+An ended connection stays routed until it is gone, so that a peer that missed the close gets it again. `abandon` skips
+that, and sends nothing.
 """
 
 from __future__ import annotations

@@ -1,7 +1,13 @@
 """A QUIC endpoint that dials and accepts many connections on one UDP socket (profile §7).
 
-Datagrams are routed by connection id. A connection becomes a link once its peer is authenticated, and no stream data
-reaches the node before then.
+Datagrams are routed by connection id, not by address, so a connection survives a change of the peer's address. A
+datagram with an unknown id creates a connection only if it passes `HandshakeAdmission`, which keeps no state. After the
+TLS handshake, `Authenticator` decides whether the connection becomes a link. No stream data reaches the node before
+then.
+
+Work is done in turns. A datagram, a timer or a write only marks its connection as touched. Each touched connection is
+then settled: right after a batch of datagrams, or otherwise in the event loop's next iteration. A burst of input thus
+causes one transmission, and a write from a link's callback never re-enters event processing.
 """
 
 from __future__ import annotations

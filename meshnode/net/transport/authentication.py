@@ -1,5 +1,22 @@
 """Authenticate and admit peers after a transport's handshake, turning connections into links (profile §7.2).
 
+The transport proves which site is at the other end (`proven`). This module decides what that site may do:
+
+==========================  ===========================================================================
+peer                        result
+==========================  ===========================================================================
+a member                    an admitted link, which `LinkRegistry` makes live
+unknown                     a link with `introduce_s` to present records, since it may have just joined
+pairing                     a link that is never admitted, and closes after `pairing_s`
+retired, and dialed us      a short-lived link, over which the node tells it of its retirement
+retired, otherwise          closed
+not the dialed site         closed
+this node's own site        closed, and reported as a twin if it is another process
+==========================  ===========================================================================
+
+An outgoing connection waits in `_proven` until the peer has accepted this node too, so that a dial returns a link only
+if both sides completed the handshake.
+
 Unadmitted connections (handshaking, awaiting an introduction, or pairing) are limited separately from live links. At
 the limit, the oldest one from the busiest address is dropped, since a genuine handshake takes only a few round trips.
 """
