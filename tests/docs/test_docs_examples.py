@@ -159,6 +159,13 @@ async def test_getting_started_and_revoking_a_laptop(desk, lap):
     assert re.search(r"lap.*retired", await desk.console(revoke))
 
 
+async def test_merging_meshes(desk, lap):
+    invite = await desk.console(blocks("README.md", "console")[0])
+    await lap.console("".join(blocks("docs/merging.md", "console")), INVITE=invite.strip())
+    for device in (desk, lap):
+        assert re.search("(?s)Milk.*Bread", await device.run("meshnode", "rows", "notes"))
+
+
 async def test_nearby_pairing_shows_the_same_digits_on_both_devices(desk, lap):
     await desk.console("$ meshnode up --name desk &")
     (opening,) = blocks("docs/devices.md", "console", "nearby")
