@@ -27,7 +27,7 @@ from meshnode.features.conflicts.conflict_queries import (
     visible_side,
 )
 from meshnode.features.conflicts.resolution import acknowledge, mark_resolved, not_a_party, preferred_side, resolve
-from meshnode.model.conflict import ID_BYTES, Status
+from meshnode.model.conflict import ID_BYTES, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
@@ -37,7 +37,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import queries
+from meshnode.store.tables import queries, whole_rows
 from meshnode.store.tables.value_lookup import lookup_side
 
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
@@ -105,8 +105,17 @@ def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, _ses
         raise not_a_party(site, first, second)
     prefer_first = site == first
     if first == second and found.detail.kind == file_conflicts.VALUE:  # one device wrote both: take the one that lost
-        prefer_first = file_visible_side(workspace.tx, found)[0] != "ours"
+        prefer_first = not _has_first_won(workspace.tx, found)
     return resolution.resolve(workspace, found, prefer_first=prefer_first)
+
+
+def _has_first_won(tx: Tx, found: FileConflict) -> bool:
+    """Return whether the first of one device's two values is shown, or was until a later write."""
+    shown, detail = file_visible_side(tx, found)[0], found.detail
+    if shown != "neither" or detail.column is None:
+        return shown == "ours"
+    later = (event.columns or {} for event in whole_rows.history(tx, *found.row) if event.rank > detail.second.rank)
+    return any(detail.column in cells and same_value(cells[detail.column], detail.first.value) for cells in later)
 
 
 def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:

@@ -30,6 +30,12 @@ async def insert_over_a_hidden_row_of_the_same_device(mesh):
     await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES ('k', 'v3', 'y')")
 
 
+async def edit_after_a_conflict_within_one_device(mesh):
+    await insert_over_a_hidden_row_of_the_same_device(mesh)
+    await act(mesh, mesh.members[0], "sync")
+    await mesh.execute(mesh.members[0], "UPDATE t0 SET tag = 'v4' WHERE id = 'k'")
+
+
 async def release_with_the_only_copy_of_a_value(mesh):
     await insert_over_a_hidden_row_of_the_same_device(mesh)
     await act(mesh, mesh.members[0], "sync", "release")
@@ -122,6 +128,7 @@ async def edit_of_a_reinserted_row(mesh):
     [
         insert_over_an_edit_of_a_deleted_row,
         insert_over_a_hidden_row_of_the_same_device,
+        edit_after_a_conflict_within_one_device,
         release_with_the_only_copy_of_a_value,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,
