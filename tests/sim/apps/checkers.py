@@ -231,14 +231,21 @@ async def conflicts_resolve(state: State) -> Findings:
 async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> list[Write]:
     """Resolve a conflict, and return the chosen values that the user does not get."""
     mesh = state.mesh
-    if conflict.ours.site == conflict.theirs.site and side is getattr(conflict, conflict.shown, None):
+    writes, has_one_author = mesh.history.on_side(conflict, side), conflict.ours.site == conflict.theirs.site
+    if has_one_author and conflict.shown == "neither" and all(each.replaced for each in writes):
+        return []  # `prefer` chooses the side that lost, and this one was shown until a user replaced it
+    if has_one_author and side is getattr(conflict, conflict.shown, None):
         await device.node.acknowledge_conflict(conflict.id)  # `prefer` would choose the other side
     else:
         await device.node.resolve_conflict(conflict.id, prefer=side.site)
     mesh.happened["sides chosen"] += 1
     await device.flush()
-    missing = mesh.history.on_side(conflict, side) - mesh.view(device).keys()
-    lost = missing - _listed(mesh, await device.node.conflicts())
+    missing = writes - mesh.view(device).keys()
+    conflicts = await device.node.conflicts(everything=True)
+    lost = missing - _listed(mesh, conflicts)
+    for each in conflicts if conflict.column is not None else ():
+        if each.kind in HIDING and each.detail:  # the cell's row is still hidden, as a user has decided
+            lost -= mesh.history.in_conflict(each)
     if missing and not lost:
         state.excuse("another conflict hides the chosen side")
     return sorted(lost, key=lambda write: write.number)
