@@ -495,6 +495,7 @@ class Operations:
         table_class: str | None = None,
         existing: str | None = None,
         references: Mapping[str, str] | None = None,
+        renames: Mapping[str, str] | None = None,
         id_block: int | None = None,
         missing: str | None = None,
         check_versions: bool | None = None,
@@ -508,8 +509,9 @@ class Operations:
         copy with later changes. `references` maps `table.column` to its parent table where the schema does not, or to
         "" if it has none. `id_block` is the number of ids that a device takes at a time. `own_numbers` and
         `table_class` are as for `add_table`. `missing` is "delete" or "restore", and says what becomes of rows that a
-        table rebuild left out. With `check_versions=False`, changes do not wait for migrations. Call it again to add
-        tables or change these answers.
+        table rebuild left out. `renames` maps a `table` or `table.column` to the name that a migration has given or
+        will give it, or to "" if the migration drops it. With `check_versions=False`, changes do not wait for
+        migrations. Call it again to add tables or change these answers.
 
         Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync, a table refers to one that
         cannot, or a name is taken.

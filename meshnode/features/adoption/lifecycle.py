@@ -18,7 +18,7 @@ from meshnode.features.adoption import file_conflicts, table_choice
 from meshnode.features.adoption.file import app_file, schema, setup
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.migrations import announce
+from meshnode.features.adoption.migrations import announce, stated_renames
 from meshnode.features.adoption.session import Host
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import Scan
@@ -56,6 +56,7 @@ class Request:
     own_numbers: bool = False
     existing: Existing | None = None
     references: Mapping[str, str] | None = None
+    renames: Mapping[str, str] | None = None
     id_block: int | None = None
     table_class: TableClass | None = None
     missing: Missing | None = None
@@ -133,6 +134,9 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         renamed = mesh_schema(context, tx).renamed(options.schema)
         for name in added:
             options = bindings.with_new_table(options, name, renamed, own_numbers=request.own_numbers)
+        if request.renames:
+            bound = bindings.read_bindings(tx, active.no).values() if active else ()
+            options = stated_renames.add(options, request.renames, tables, bound, mesh_schema(context, tx))
         is_foreign = file.store_mesh != context.mesh_id or Home(path.parent, Config()).founded
         if file.store_mesh is not None and is_foreign and known is None:
             raise StoreError(f"the database {path} belongs to another node: release it there first")

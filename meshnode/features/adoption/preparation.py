@@ -14,7 +14,7 @@ from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move, undeclared_references
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
-from meshnode.features.adoption.file.setup import Catalog
+from meshnode.features.adoption.file.setup import Catalog, Traces
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import announce, empty_file, table_set
@@ -79,12 +79,12 @@ class Preparation:
         if not expected:
             if not session.tables:  # the node has just started
                 matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
-                self._bind([table for table in tables if table.name in matched], [], local)
+                self._bind([table for table in tables if table.name in matched], [], local, {})
             if not session.is_matching:
                 sign_captured()  # from the file that was here before
             session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp, tables))
         unwatched = [table.name for table in tables if expected and not setup.is_watched(catalog, table)]
-        self._bind(tables, unwatched, local)
+        self._bind(tables, unwatched, local, setup.renamed_columns(catalog) if expected else {})
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
         if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db, numbered):
             self._prepared, self._raised = (catalog, session.options), False
@@ -172,7 +172,7 @@ class Preparation:
                     self._problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
                 workspace.notice("schema-drift", table, sample)
         undeclared_references.take_answers_of_members(workspace, self._session.read_file(workspace.tx))
-        table_set.follow_renames_elsewhere(workspace, state, self._session.read_file(workspace.tx))
+        table_set.follow_late_renames(workspace, state, self._session.read_file(workspace.tx))
         return self._missing_tables(workspace, present)
 
     def _notice_new_inode(self, workspace: Workspace, state: FileState) -> None:
@@ -234,7 +234,7 @@ class Preparation:
                 return False
         return setup.has_traces(catalog) and all(setup.is_watched(catalog, table) for table in tables)
 
-    def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str]) -> None:
+    def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str], traces: Traces) -> None:
         session = self._session
 
         def job(workspace: Workspace, state: FileState) -> list[BoundTable]:
@@ -252,7 +252,8 @@ class Preparation:
                 if binding.name in session.options.excluded:  # the user has left it out in answer to a question
                     announce.announce_removal(workspace.context, workspace.tx, no)
                     bindings.unbind(workspace.context, workspace.tx, no, unregister=True)
-            return bindings.bind(workspace.context, workspace.tx, session.read_file(workspace.tx), tables, unwatched)
+            file = session.read_file(workspace.tx)
+            return bindings.bind(workspace.context, workspace.tx, file, tables, unwatched, traces)
 
         session.tables = session.update(job)
         while session.run(lambda workspace: schema_changes.step(workspace.context, workspace.tx)):

@@ -89,6 +89,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True):
     whole: bool = False  # tables that the application adds sync too
     excluded: list[str] = []  # the tables that the user left out
     renamed: dict[str, str] = {}  # the replicated names of the tables that the application has renamed
+    stated_renames: dict[str, str] = {}  # by the user, from `table` or `table.column` to its new name or to ""
     was_empty: bool = False  # the file gets the tables of other members' files
     check_versions: bool = True
     own_numbers: list[str] = []  # the tables whose integer keys the application chooses

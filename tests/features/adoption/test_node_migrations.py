@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, closing
 
 import pytest
 from support.nodes import PATIENCE_S, free_port, linked, loopback
-from support.verbs import done
+from support.verbs import call, done
 
 from meshnode import Node, join
 from meshnode.errors import UsageError
@@ -114,3 +114,4 @@ async def test_the_answers_about_migrations_are_flags_of_adopt(tmp_path):
     flags = ("--missing", "restore", "--no-version-check", "--output", "json")
     assert "can apply twice" in (await asyncio.to_thread(done, home, "adopt", str(file), *flags)).out
     assert query(file, "SELECT count(*) FROM t") == [(200,)]
+    assert "both columns" in (await asyncio.to_thread(call, home, "adopt", str(file), "--rename", "t.price=id")).err

@@ -69,6 +69,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="a foreign key that the schema does not declare; an empty PARENT says that there is none (repeatable)",
     )
     parser.add_argument(
+        "--rename",
+        action="append",
+        default=[],
+        type=_parse_rename,
+        metavar="OLD=NEW",
+        help="a migration renames the TABLE or TABLE.COLUMN in OLD; an empty NEW says that it drops it (repeatable)",
+    )
+    parser.add_argument(
         "--id-block", type=int, metavar="N", help="ids that a device takes at a time; use 1024 for 32-bit ids"
     )
     parser.add_argument(
@@ -102,6 +110,13 @@ def _parse_reference(text: str) -> tuple[str, str]:
     if not equals or "." not in column:
         raise UsageError(f"invalid reference {quoted(text)}: use TABLE.COLUMN=PARENT")
     return column, parent
+
+
+def _parse_rename(text: str) -> tuple[str, str]:
+    old, equals, new = text.partition("=")
+    if not (old and equals):
+        raise argparse.ArgumentTypeError(f"invalid rename {quoted(text)}: use TABLE=NEW or TABLE.COLUMN=NEW")
+    return old, new
 
 
 def _adopt_once(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
@@ -155,6 +170,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
             table_class=options.table_class,
             existing=options.existing,
             references=references,
+            renames=dict(options.rename) or None,
             id_block=options.id_block,
             missing=options.missing,
             check_versions=options.version_check,

@@ -5,10 +5,14 @@ or DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every p
 
 SQLite runs a table's newest trigger first, and RAISE(IGNORE) or a failure with FAIL skips the remaining ones although
 the row stays written. So the capture triggers are created again whenever the application has added a trigger.
+
+One more trigger on each table does nothing, and only records renames. It lists the columns twice: in UPDATE OF, which
+RENAME COLUMN rewrites and DROP COLUMN ignores, and in a string, which neither touches.
 """
 
 from __future__ import annotations
 
+import json
 import sqlite3
 import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -38,10 +42,13 @@ _OWN_TABLES: Final = {
     NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
     POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
+_TRACE: Final = "meshnode_capture_0"  # named like a capture trigger, so that earlier releases remove it too
 _FIRST_MARK: Final = 2**29
 _MARK_CHANGES: Final = 10_000  # schema changes after which a released file is no longer recognized
 
 Catalog = Mapping[tuple[str, Any], Any]
+Traces = Mapping[str, Mapping[str, str]]
+"""The former name of each renamed column, by its folded table name and its new name."""
 
 
 def has_traces(catalog: Catalog) -> bool:
@@ -77,12 +84,23 @@ def has_triggers_of(catalog: Catalog, former_name: str, table: AppTable) -> bool
     return isinstance(sql, str) and f" AFTER INSERT ON {quote(table.name)} " in sql
 
 
+def renamed_columns(catalog: Catalog) -> Traces:
+    """Return the columns that ALTER TABLE has renamed since `install`."""
+    traces = {}
+    for (_, name), sql in catalog.items():
+        if is_capture_trigger(name) and name.startswith(_TRACE) and isinstance(sql, str):
+            with suppress(ValueError, IndexError):  # a tool has rewritten the trigger
+                pairs = zip(sql_text.updated_columns(sql), json.loads(sql_text.strings_in(sql)[-1]), strict=True)
+                traces[sql_text.split_trigger(sql).table] = {new: old for new, old in pairs if new != old}
+    return traces
+
+
 def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> bool:
     """Return whether `install` would change nothing."""
+    present = {name for _, name in catalog if is_capture_trigger(name)}
     return (
         all(("table", name) in catalog for name in _OWN_TABLES)
-        and {name for _, name in catalog if is_capture_trigger(name)} == _current_triggers(catalog, tables)
-        and all(_is_current(catalog, table) for table in tables)
+        and present == _current_triggers(catalog, tables) == _wanted_triggers(tables).keys()
         and not any(map(lacks_autoincrement, numbered))
     )
 
@@ -102,10 +120,9 @@ def install(
     for _, name in catalog:
         if is_capture_trigger(name) and name not in current:
             db.execute(f"DROP TRIGGER main.{name}")
-    for table in tables:
-        for name, sql in _triggers(table).items():
-            if name not in current:
-                db.execute(sql)
+    for name, sql in _wanted_triggers(tables).items():
+        if name not in current:
+            db.execute(sql)
     if lacking := list(filter(lacks_autoincrement, numbered)):
         db.execute("CREATE TABLE meshnode_sequence (no INTEGER PRIMARY KEY AUTOINCREMENT)")  # creates sqlite_sequence
         db.execute("DROP TABLE meshnode_sequence")
@@ -243,13 +260,22 @@ def _running_earlier(catalog: Catalog, table: AppTable) -> list[str]:
     return [sql for sql in texts if (trigger := sql_text.split_trigger(sql)).is_after and trigger.table == name]
 
 
-def _is_current(catalog: Catalog, table: AppTable) -> bool:
-    return _has_triggers(catalog, table) and not _running_earlier(catalog, table)
-
-
 def _current_triggers(catalog: Catalog, tables: Sequence[AppTable]) -> set[str]:
-    """Return the names of the node's triggers that can stay. Those of one table are replaced together, in order."""
-    return {name for table in tables if _is_current(catalog, table) for name in _triggers(table)}
+    """Return the names of the node's triggers that can stay. Those that capture one table are replaced together."""
+    intact = (table for table in tables if _has_triggers(catalog, table) and not _running_earlier(catalog, table))
+    traces = (name for table in tables for name, sql in _trace(table).items() if catalog.get(("trigger", name)) == sql)
+    return {*(name for table in intact for name in _triggers(table)), *traces}
+
+
+def _wanted_triggers(tables: Sequence[AppTable]) -> dict[str, str]:
+    return {name: sql for table in tables for name, sql in (_triggers(table) | _trace(table)).items()}
+
+
+def _trace(table: AppTable) -> dict[str, str]:
+    """Return the trigger that records renames, if the table has columns outside its key."""
+    name, names = f"{_TRACE}{table.number}_update", json.dumps([*table.columns]).replace("'", "''")
+    event = f"UPDATE OF {', '.join(map(quote, table.columns))} ON {quote(table.name)}"
+    return {name: f"CREATE TRIGGER {name} AFTER {event} WHEN 0 BEGIN SELECT '{names}'; END"} if table.columns else {}
 
 
 def _triggers(table: AppTable) -> dict[str, str]:

@@ -90,6 +90,16 @@ def split_trigger(create_trigger: str) -> Trigger:
     return Trigger(_text(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
 
 
+def updated_columns(create_trigger: str) -> list[str]:
+    """Return the names in a trigger's UPDATE OF clause, with their case."""
+    tokens = _tokens(create_trigger)
+    words = [token.word for token in tokens]
+    return [
+        _unquoted(create_trigger[each.start : each.end])
+        for each in tokens[words.index("OF") + 1 : words.index("ON") : 2]
+    ]
+
+
 def raises(sql: str) -> set[str]:
     """Return the kinds of RAISE in a statement: IGNORE, FAIL, ABORT or ROLLBACK."""
     return {kind for kind, _, _ in _raises(sql)}

@@ -1,34 +1,17 @@
-"""Find out where the values of a table's new columns came from: another column, or one value for every row."""
+"""Find the value that a migration put in every row of a new column."""
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
-from meshnode.features.adoption.file import app_file
-from meshnode.features.adoption.file.tables import AppTable, Values, same_value
+from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.sync import limits
 from meshnode.store.tables.definition import quote
 
-SAMPLE_ROWS: Final = 64
 SMALL_BYTES: Final = 256  # a larger filler or default is not published
 _BLANK: Final = ("", 0, b"")
-
-
-def find_renames(
-    db: sqlite3.Connection, table: AppTable, added: Collection[str], dropped: Collection[str], sample: Sequence[Values]
-) -> dict[str, str]:
-    """Return the former name of each new column that has a dropped column's values. `sample` has some earlier rows."""
-    rows = [(old, new) for old in sample if (new := app_file.read_row(db, table, table.key_of(old)))]
-    renames: dict[str, str] = {}
-    for name in added:
-        for former in (each for each in dropped if each not in renames.values()):
-            same = [same_value(old[former], new[name]) for old, new in rows if old.get(former) is not None]
-            if any(same) and 2 * sum(same) >= len(same):
-                renames[name] = former
-                break
-    return renames
 
 
 def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:

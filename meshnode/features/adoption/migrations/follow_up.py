@@ -11,6 +11,7 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.migrations.provenance import Provenance
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
 from meshnode.store.log import event_log
@@ -62,7 +63,10 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
             return []
         ours = editor != workspace.context.site
         theirs = not ours
-    elif theirs and column in provenance.rewritten and _may_be_stale_rewrite(workspace, conflict):
+    elif column in provenance.rewritten:
+        if theirs and _may_be_stale_rewrite(workspace, conflict):
+            return []
+    elif column and ours != theirs and _filler_may_be_computed(workspace, conflict, stored, is_ours=ours):
         return []
     if has_won and not theirs:
         return []  # the other device restores its edit, which ends the conflict
@@ -74,6 +78,15 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
         changes = [table.change(stored.values, None if column is None else {column: conflict.ours.value})]
     conflict_store.resolve(workspace.tx, conflict.id, _REASON)
     return changes
+
+
+def _filler_may_be_computed(workspace: Workspace, conflict: Conflict, stored: StoreRow, *, is_ours: bool) -> bool:
+    """Return whether one side's filler may follow from an edit to a dropped column, which the other side missed."""
+    table = workspace.tables[conflict.table_no]
+    filler, other = (conflict.ours, conflict.theirs) if is_ours else (conflict.theirs, conflict.ours)
+    return workspace.provenance(table).came_with_migration(other.rank) and store_rows.has_edited_dropped(
+        table, stored, filler.rank[SITE_OF_RANK], stored.newest([])
+    )
 
 
 def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file import app_file, ledgers, schema
-from meshnode.features.adoption.migrations import announce, columns
+from meshnode.features.adoption.migrations import announce, columns, renames
 from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
@@ -110,9 +110,10 @@ class Migration:
 
     def _study(self, table: BoundTable) -> None:
         session, binding = self._session, self._session.bindings[table.no]
-        page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", columns.SAMPLE_ROWS))
+        page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))
         sample = [base.view for _, base in page if not base.hidden]
-        renamed = columns.find_renames(self._db, table.app, binding.added, binding.dropped, sample)
+        stated = bindings.stated_columns(session.options, table.app.name)
+        renamed = renames.find_columns(self._db, table, binding, sample, stated)
         known = session.run(lambda each: {name: each.provenance(table).fillers(name) for name in binding.added})
         fillers = {
             name: filler

@@ -66,6 +66,11 @@ class Provenance:
         period = self._table.period(rank)
         return period is not None and period.starts_with(hlc_of_rank(rank))
 
+    def came_with_exact_migration(self, rank: Rank) -> bool:
+        """Return whether an event was captured together with a migration, and with nothing that a user typed."""
+        period = self._table.period(rank)
+        return period is not None and period.change.exact and period.starts_with(hlc_of_rank(rank))
+
     def is_generated(self, column: str, rank: Rank, value: Any) -> bool:
         """Return whether a value was made by a migration, and not by a user, so that nothing is lost without it."""
         period = self._table.period(rank) if column in self._table.rewritten_by else None

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Mapping, Sequence
+from itertools import product
 from typing import Final
 
 from msgspec.structs import replace
 
 from meshnode.engine.delivery.policy import set_class
-from meshnode.features.adoption.file import app_file, ledgers, schema, setup
+from meshnode.features.adoption.file import ledgers, schema, setup
 from meshnode.features.adoption.file.missing_parents import missing_parents
 from meshnode.features.adoption.file.setup import Catalog
 from meshnode.features.adoption.file.sql_text import fold
-from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce
-from meshnode.features.adoption.migrations.columns import SAMPLE_ROWS
+from meshnode.features.adoption.migrations.renames import SAMPLE_ROWS, has_rows_of
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
-from meshnode.features.adoption.sync.bindings import Scan
+from meshnode.features.adoption.sync.bindings import Binding, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.policy import TableClass
-from meshnode.model.tokens import without_internal
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
 
@@ -56,22 +56,27 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     return {name: reason for name, reason in {**local, **unfit}.items() if name not in session.options.tables}
 
 
-def follow_renames_elsewhere(workspace: Workspace, state: FileState, file: AdoptedFile) -> None:
-    """Match a table with its replicated table if it was adopted as new, and turns out to be a renamed one."""
+def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFile) -> None:
+    """Match a table that was adopted as new with its replicated table, if a member or the user says it was renamed."""
     context, tx, options = workspace.context, workspace.tx, file.options
-    for name, replicated in workspace.mesh.renamed(options.schema).items():
+    stated = {new: options.renamed.get(old, old) for old, new in options.stated_renames.items() if "." not in old}
+    for name, replicated in {**workspace.mesh.renamed(options.schema), **stated}.items():
         bound = {each.name: no for no, each in workspace.bindings.items()}
-        in_use = replicated in options.tables or replicated in options.renamed.values()
-        if name not in bound or name not in options.tables or name in options.renamed or in_use:
+        former = next((old for old, each in options.renamed.items() if each == replicated), replicated)
+        is_denied = options.stated_renames.get(former, name) != name
+        if name not in bound or name not in options.tables or name in (*options.renamed, replicated):
             continue
-        if replicated in bound:
-            bindings.unbind(context, tx, bound[replicated], unregister=False)
+        if former in options.tables or is_denied:
+            continue
+        if former in bound:
+            bindings.unbind(context, tx, bound[former], unregister=False)
         if all(each.scan is not Scan.MATCH for each in workspace.bindings.values()):
-            state.existing = Existing.COPY if replicated in bound else Existing.ASK
+            state.existing = Existing.COPY if former in bound else Existing.ASK
         state.awaits_peer = True
         announce.announce_removal(context, tx, bound[name])
         bindings.set_scan(tx, file.no, Scan.MATCH, only=bound[name])
-        options = replace(options, renamed={**options.renamed, name: replicated})
+        others = {old: each for old, each in options.renamed.items() if old != former}
+        options = replace(options, renamed={**others, name: replicated})
         adopted_files.save(tx, file.path, options, state)
 
 
@@ -121,35 +126,31 @@ def _reason(options: FileOptions, name: str) -> str:
 def _find_renames(
     session: Session, db: sqlite3.Connection, catalog: Catalog, new: Sequence[AppTable], names: Collection[str]
 ) -> dict[str, str]:
-    """Return the new name of each synced table that has one."""
+    """Return the new name of each synced table that has one. Equal rows count only where nothing else is known."""
     options, renames = session.options, dict[str, str]()
     elsewhere = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
 
-    def has_rows_of(table: AppTable, table_no: int) -> bool:
-        rows = [base.view for _, base in session.run(lambda each: base_rows.page(each.tx, table_no, b"", SAMPLE_ROWS))]
-        pairs = ((row, app_file.read_row(db, table, table.key_of(row)) or {}) for row in rows)
-        kept = sum(_shares_a_value(table, old, new) for old, new in pairs)
-        return 2 * kept > len(rows)
+    def is_copy(table: AppTable, table_no: int) -> bool:
+        page = session.run(lambda workspace: base_rows.page(workspace.tx, table_no, b"", SAMPLE_ROWS))
+        return has_rows_of(db, table, [base.view for _, base in page if not base.hidden])
 
-    for table in new:
-        for no, binding in session.bindings.items():
-            old, replicated = binding.name, options.renamed.get(binding.name, binding.name)
-            if old in renames or old == table.name or old in options.created:
-                continue
-            is_gone = old not in names and binding.key == list(table.key_names)
-            if elsewhere.get(table.name) == replicated or (
-                is_gone
-                and (table.name == replicated or setup.has_triggers_of(catalog, old, table) or has_rows_of(table, no))
-            ):
-                renames[old] = table.name
-                break
+    def is_traced(table: AppTable, old: str, replicated: str) -> bool:
+        return table.name == replicated or setup.has_triggers_of(catalog, old, table)
+
+    def is_renamed(table: AppTable, no: int, binding: Binding, *, by_rows: bool) -> bool:
+        old, replicated = binding.name, options.renamed.get(binding.name, binding.name)
+        is_gone = old not in names and binding.key == list(table.key_names)
+        if old in options.stated_renames:
+            return is_gone and options.stated_renames[old] == table.name
+        if by_rows:
+            return is_gone and is_copy(table, no)
+        return elsewhere.get(table.name) == replicated or (is_gone and is_traced(table, old, replicated))
+
+    for by_rows, table, (no, binding) in product((False, True), new, session.bindings.items()):
+        is_free = binding.name not in (*renames, *options.created, table.name) and table.name not in renames.values()
+        if is_free and is_renamed(table, no, binding, by_rows=by_rows):
+            renames[binding.name] = table.name
     return renames
-
-
-def _shares_a_value(table: AppTable, old: Values, new: Values) -> bool:
-    """Return whether two rows with one key have another value in common, in whichever column."""
-    before = [value for name, value in without_internal(old).items() if name not in table.key_names]
-    return any(new.get(name) is not None and new[name] in before for name in table.columns)
 
 
 def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, str]) -> FileOptions:
@@ -187,7 +188,11 @@ def _adopt(
         excluded = [*options.excluded, *(table.name for table in tables)]
         return replace(options, excluded=excluded), {table.name: reason for table in tables}
     bound = bindings.read_bindings(tx, workspace.file_no)
-    elsewhere = workspace.mesh.renamed(options.schema)
+    elsewhere = {
+        name: replicated
+        for name, replicated in workspace.mesh.renamed(options.schema).items()
+        if options.stated_renames.get(replicated, name) == name
+    }
     for table in tables:
         wanted = replace(options, tables=[*options.tables, table.name])
         if not any(each.name == table.name for each in bound.values()):

@@ -19,6 +19,7 @@ from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import RegistrationError
 from meshnode.features.adoption.file.row_checks import RowChecks
+from meshnode.features.adoption.file.setup import Traces
 from meshnode.features.adoption.file.sql_text import fold
 from meshnode.features.adoption.file.tables import AppTable, Reference
 from meshnode.model.tokens import plain_name, token_name
@@ -54,6 +55,7 @@ class Binding(msgspec.Struct, frozen=True):
     scan: Scan
     added: list[str] = []  # columns that are new since the last scan
     dropped: list[str] = []  # and those that are gone
+    traced: dict[str, str] = {}  # the dropped column that ALTER TABLE has renamed to each of those new ones
     once_dropped: list[str] = []  # every column that the table has lost; the store still has their values
     renamed: dict[str, str] = {}  # the former name of each column that took over another's values
     fillers: dict[str, Any] = {}  # the value that a migration gave to each column when it added it
@@ -130,7 +132,7 @@ def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
     """Record that these tables were scanned, and queue all their rows for checkout."""
     for no, binding in read_bindings(tx, file_no).items():
         if no in table_nos:
-            save(tx, no, file_no, msgspec.structs.replace(binding, scan=Scan.NONE, added=[], dropped=[]))
+            save(tx, no, file_no, msgspec.structs.replace(binding, scan=Scan.NONE, added=[], dropped=[], traced={}))
             pending_rows.add_table(tx, no)
 
 
@@ -138,6 +140,13 @@ def mesh_name(options: FileOptions, table: str) -> tuple[str, str]:
     """Return the schema and plain name under which a table of the file replicates."""
     table = options.renamed.get(table, table)
     return parse_table(table) if "." in table else (options.schema, table)
+
+
+def stated_columns(options: FileOptions, table: str) -> dict[str, str]:
+    """Return the new names that the user has stated for a table's columns. An empty one says that it was dropped."""
+    names = (table, options.renamed.get(table))
+    parts = ((old.rpartition("."), new) for old, new in options.stated_renames.items())
+    return {column: new for (its_table, _, column), new in parts if its_table in names}
 
 
 def with_new_table(options: FileOptions, name: str, renamed: Mapping[str, str], *, own_numbers: bool) -> FileOptions:
@@ -194,7 +203,7 @@ def with_other_key_form(tx: Tx, tables: Iterable[BoundTable]) -> list[BoundTable
 
 
 def bind(
-    context: Context, tx: Tx, file: AdoptedFile, tables: Sequence[AppTable], unwatched: Collection[str]
+    context: Context, tx: Tx, file: AdoptedFile, tables: Sequence[AppTable], unwatched: Collection[str], traces: Traces
 ) -> list[BoundTable]:
     """Create or update the replicated tables, and schedule the scans that new definitions need.
 
@@ -213,11 +222,13 @@ def bind(
             entry = context.tables.numbered(tx, no)
         token = token_name(table.key[0].name) if entry.name != mesh_name(file.options, table.name)[1] else None
         bound.append(BoundTable(table, context.tables.number(tx, entry), entry.schema, entry.name, token))
-        _register(context, tx, entry, bound[-1])
+        stated = stated_columns(file.options, table.name)
+        _register(context, tx, entry, bound[-1], stated)
         if before is not None and table.name in unwatched:
             sample = "the capture triggers were missing or could be skipped; scanning the table for missed writes"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
-        save(tx, bound[-1].no, file.no, _binding(table, earlier, before, unwatched=table.name in unwatched))
+        binding = _binding(table, earlier, before, traces.get(fold(table.name), {}), unwatched=table.name in unwatched)
+        save(tx, bound[-1].no, file.no, _with_stated(binding, stated))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
     return bound
 
@@ -260,7 +271,9 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
     return ""
 
 
-def _binding(table: AppTable, earlier: Binding | None, based: Binding | None, *, unwatched: bool) -> Binding:
+def _binding(
+    table: AppTable, earlier: Binding | None, based: Binding | None, trace: Mapping[str, str], *, unwatched: bool
+) -> Binding:
     """Return a table's next binding. `based` is the earlier one, if its base rows are still valid."""
     types = [(column.name, column.declared, column.not_null) for column in (*table.key, *table.columns.values())]
     definition = repr((types, table.uniques, table.references, sorted(table.checked)))
@@ -273,12 +286,26 @@ def _binding(table: AppTable, earlier: Binding | None, based: Binding | None, *,
     if based is None:
         return binding
     changed = Scan.COMPARE if definition != based.definition else Scan.NONE
+    added = [name for name in table.columns if name in based.added or name not in based.columns]
+    dropped = [name for name in (*based.dropped, *based.columns) if name not in table.columns]
+    traced = {**based.traced, **{name: based.traced.get(former, former) for name, former in trace.items()}}
     return msgspec.structs.replace(
         binding,
         scan=Scan.REBUILT if unwatched else based.scan or changed,
-        added=[name for name in table.columns if name in based.added or name not in based.columns],
-        dropped=[name for name in (*based.dropped, *based.columns) if name not in table.columns],
+        added=added,
+        dropped=dropped,
+        traced={name: former for name, former in traced.items() if name in added and former in dropped},
     )
+
+
+def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
+    """Apply what the user has said about the columns that are gone. A change makes every row be shown again."""
+    gone = {old: new for old, new in stated.items() if old not in binding.columns}
+    renamed = {name: former for name, former in binding.renamed.items() if former not in gone}
+    renamed.update({new: old for old, new in gone.items() if new in binding.columns})
+    if renamed == binding.renamed:
+        return binding
+    return msgspec.structs.replace(binding, renamed=renamed, scan=binding.scan or Scan.COMPARE)
 
 
 def save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
@@ -289,11 +316,13 @@ def save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
     )
 
 
-def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable) -> None:
+def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable, stated: Mapping[str, str]) -> None:
     key = {column.name: store_type(column) for column in table.app.key}
     key.update({table.token: "INTEGER"} if table.token else {})
     columns = {name: store_type(column) for name, column in table.app.columns.items()}
     columns.update({reference.cell: "BLOB" for reference in table.app.references})
+    taken = set(map(fold, (*key, *columns)))  # a file that joined after a rename never had the former name
+    columns.update({old: columns[new] for old, new in stated.items() if new in columns and fold(old) not in taken})
     before = context.destination(tx, entry)
     if not create_store_table(tx, entry.text, key, columns) and entry.registered:
         return

@@ -168,6 +168,7 @@ class Capture:
             name
             for name in added
             if name in self._binding.once_dropped
+            or self._binding.dropped  # even a default may be computed from one of those
             or (name in renamed and renamed[name] in before.own)
             or (values[name] is None and name in defaults)
             or (name in changed and not same_value(values[name], implied.get(name)))

@@ -17,7 +17,7 @@ from meshnode.features.adoption.migrations.doubts import Doubt
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
-from meshnode.features.adoption.sync.store_rows import StoreRow, read_cell, written_ms
+from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped, read_cell, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank
@@ -140,7 +140,7 @@ class Contest:
         if is_new and order is Order.OLDER and name in binding.once_dropped:
             return True  # the store's value belongs to an earlier column with this name
         if same_value(value, binding.fillers.get(name, ...)):
-            return False
+            return is_new and self._computed_filler_wins(name, value, rank)
         if is_new and provenance.is_filler(name, rank, theirs):
             return True
         with_migration = provenance.came_with_migration(rank)
@@ -154,6 +154,19 @@ class Contest:
             self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name), exact=exact))
         return False
 
+    def _computed_filler_wins(self, name: str, value: Any, rank: Rank) -> bool:
+        """Decide about a filler that the migration may have computed, from an edit that the store's value missed."""
+        provenance, theirs = self._provenance, self._stored.values.get(name)
+        if not (
+            provenance.came_with_migration(rank) and has_edited_dropped(self._table, self._stored, self._site, rank)
+        ):
+            return False
+        if provenance.is_filler(name, rank, theirs):
+            return False
+        if not provenance.came_with_exact_migration(rank):  # a user may have typed the store's value
+            self.record(name, value, rank)
+        return provenance.came_with_exact_migration(rank)
+
     def _is_first_to_migrate(self, name: str, rank: Rank) -> bool:
         """Return whether the store still has the value that this file's migration started from."""
         before, provenance = self._base.values, self._provenance
@@ -164,8 +177,7 @@ class Contest:
 
     def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
         """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
-        dropped = (each for column, each in self._stored.state.columns.items() if column not in self._table.cells)
-        is_edited = any(each > rank and each[SITE_OF_RANK] == self._site for each in dropped)
+        is_edited = has_edited_dropped(self._table, self._stored, self._site, rank)
         if is_edited and is_derived(self._binding, self._base, name):
             return True
         return any(each.theirs.rank == rank for each in self._open_conflicts(name))

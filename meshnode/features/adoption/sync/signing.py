@@ -19,7 +19,7 @@ from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Uns
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
 from meshnode.features.adoption.sync.signing_queue import SigningPage
-from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.store.log import held
@@ -234,7 +234,7 @@ class _RowSigner:
             is_unset = value is None and unsigned.action in (Action.INSERT, *([Action.FOUND] if unproven else []))
             if is_unset and (rank is not None or name not in implied):
                 continue
-            if unproven and rank is None and self._shows_default(name, value):
+            if unproven and rank is None and self._shows_default(name, value, stored):
                 defaults.append(name)
                 continue
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
@@ -249,8 +249,10 @@ class _RowSigner:
                 payload[name] = value
         return payload, [name for name in carried if name not in defaults and name not in postponed]
 
-    def _shows_default(self, name: str, value: Any) -> bool:
+    def _shows_default(self, name: str, value: Any, stored: StoreRow) -> bool:
         """Return whether every file shows this value in the column without an event."""
+        if has_edited_dropped(self._table, stored, self._workspace.context.site, stored.newest([])):
+            return False  # another device's migration may compute something else, if it has missed that edit
         if name in self._workspace.bindings[self._table.no].renamed:
             return False
         if value is None:

@@ -11,6 +11,7 @@ from meshnode.codec import cbor
 from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.merge.rows import RowState
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.sqlite import bulk
 from meshnode.store.sqlite.database import Tx
@@ -42,6 +43,12 @@ class StoreRow:
     def latest(self) -> Rank:
         """The rank of the row's latest event."""
         return self.state.upsert or self.state.tombstone or b""
+
+
+def has_edited_dropped(table: BoundTable, stored: StoreRow, site: bytes, since: Rank) -> bool:
+    """Return whether a device has written, after an event, to a column that the file no longer has."""
+    dropped = (rank for name, rank in stored.state.columns.items() if name not in table.cells)
+    return any(rank > since and rank[SITE_OF_RANK] == site for rank in dropped)
 
 
 def written_ms(rank: Rank) -> int:

@@ -1,0 +1,111 @@
+"""Decide whether a new column or table continues one that is gone.
+
+A false rename shows one column's values in another, while a missed one only delays an older device's edits until it has
+migrated too. So a rename needs one of three kinds of evidence, and anything else is unrelated:
+
+- The user has stated it.
+- ALTER TABLE has left its trace in the node's triggers (`file/setup.py`).
+- A sample of rows has values that could hardly agree by chance. That covers migrations which copy the data.
+
+Agreement is weighed in bits, as the negative logarithm of its chance. A value that fills most of a column weighs
+nothing, because a migration could have put it there without looking at the old column.
+"""
+
+from __future__ import annotations
+
+import math
+import sqlite3
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from meshnode.features.adoption.file import app_file
+from meshnode.features.adoption.file.row_checks import RowChecks
+from meshnode.features.adoption.file.tables import AppTable, Values, same_value
+from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.model.tokens import without_internal
+
+SAMPLE_ROWS: Final = 64
+_COLUMN_BITS: Final = 12
+_TABLE_BITS: Final = 24  # more, because unrelated tables often start with a row such as (1, 'General')
+_AGREEING: Final = 0.9
+_WORD_LENGTH: Final = 3
+_PHRASE_LENGTH: Final = 24  # longer than a timestamp, which a migration may give to all its rows
+_SMALL_NUMBER: Final = 1000
+_STOCK_WORDS: Final = frozenset(("true", "false", "yes", "off", "none", "null", "default", "normal", "unknown"))
+
+_Rows: TypeAlias = Sequence[tuple[Values, Values]]  # each row before and after the migration
+
+
+def find_columns(
+    db: sqlite3.Connection, table: BoundTable, binding: Binding, sample: Sequence[Values], stated: Collection[str]
+) -> dict[str, str]:
+    """Return the former name of each new column that has one. The user has decided those in `stated`."""
+    rows, taken = _pair(db, table.app, sample), {*stated, *binding.renamed.values()}
+    added = [name for name in binding.added if name not in binding.renamed]
+    traced = ((name, binding.traced[name]) for name in added if name in binding.traced)
+    renames = {name: former for name, former in traced if former not in taken and not _is_converted(rows, former, name)}
+    old_names = {name for old, _ in rows for name in old}
+    for name in (each for each in added if each not in renames):
+        former = _source(rows, name, old_names)
+        is_free = former in binding.dropped and former not in taken and former not in renames.values()
+        if former and is_free and _bits(rows, former, name, table.checks.defaults.get(name)) >= _COLUMN_BITS:
+            renames[name] = former
+    return renames
+
+
+def has_rows_of(db: sqlite3.Connection, table: AppTable, sample: Sequence[Values]) -> bool:
+    """Return whether a table is a copy of the one that had these rows. Equal keys alone do not show that."""
+    rows = _pair(db, table, sample)
+    if 2 * len(rows) <= len(sample):
+        return False
+    formers, defaults = {name for old, _ in rows for name in old}.difference(table.key_names), RowChecks(table).defaults
+    copied = (
+        name for name in table.columns if not any(_agreeing(rows, key, name) == len(rows) for key in table.key_names)
+    )
+    bits = (max((_bits(rows, former, name, defaults.get(name)) for former in formers), default=0) for name in copied)
+    return sum(bits) >= _TABLE_BITS
+
+
+def _pair(db: sqlite3.Connection, table: AppTable, sample: Iterable[Values]) -> _Rows:
+    return [(without_internal(old), new) for old in sample if (new := app_file.read_row(db, table, table.key_of(old)))]
+
+
+def _agreeing(rows: _Rows, former: str, name: str) -> int:
+    return sum(old.get(former) is not None and same_value(old[former], new[name]) for old, new in rows)
+
+
+def _source(rows: _Rows, name: str, old_names: Iterable[str]) -> str | None:
+    """Return the old column that agrees best with a new one, or None if the values could be from either of two."""
+    best = Counter({former: _agreeing(rows, former, name) for former in old_names}).most_common(2)
+    return best[0][0] if best and (len(best) == 1 or best[0][1] > best[1][1]) else None
+
+
+def _is_converted(rows: _Rows, former: str, name: str) -> bool:
+    """Return whether the migration also rewrote the column, so that an old value means nothing under the new name."""
+    known = [row for row in rows if row[0].get(former) is not None]
+    filled = [row for row in known if row[0][former]]  # a conversion may well leave zero as it is
+    return any(2 * _agreeing(part, former, name) < len(part) for part in (known, filled))
+
+
+def _bits(rows: _Rows, former: str, name: str, default: Any) -> float:
+    """Return how unlikely it is that a new column agrees so well with an old one by chance."""
+    counts: Mapping[Any, int] = Counter(new[name] for _, new in rows)
+    commonest = max(counts, key=counts.__getitem__)
+    expected = (default, commonest) if counts[commonest] > 1 else (default,)
+    pairs = [(old[former], new[name]) for old, new in rows if old.get(former) is not None]
+    telling = [(old, new) for old, new in pairs if not (same_value(old, new) and new in expected)]
+    same = [new for old, new in telling if same_value(old, new)]
+    # Some rows may have been edited since. Unrelated flags agree in many rows too, so a pattern must nearly be exact.
+    values = sum(map(_rarity, set(same))) if 2 * len(same) > len(telling) else 0
+    is_exact = len(same) >= _AGREEING * len(telling)
+    return values + sum(math.log2(len(rows) / counts[each]) for each in same if is_exact)
+
+
+def _rarity(value: Any) -> int:
+    """Return the bits that a value has by itself. Flags and small numbers have none."""
+    if not isinstance(value, str | bytes):
+        return _COLUMN_BITS if abs(value) > _SMALL_NUMBER else 0
+    if len(value) < _WORD_LENGTH or value.lower() in _STOCK_WORDS:
+        return 0
+    return _COLUMN_BITS if len(value) < _PHRASE_LENGTH else _TABLE_BITS
