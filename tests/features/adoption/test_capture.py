@@ -356,7 +356,7 @@ def test_composite_keys_are_captured(tmp_path):
 
 def test_triggers_use_only_syntax_that_older_sqlite_supports(tmp_path):
     found = [sql for (sql,) in alone(tmp_path).query("SELECT upper(sql) FROM sqlite_master WHERE type = 'trigger'")]
-    assert len(found) == 4
+    assert len(found) == 5
     newer = ("ON CONFLICT", "RETURNING", "UPDATE FROM", "IIF(", "->", "NULLS ", "FILTER", "OVER (", "UNIXEPOCH")
     assert [sql for sql in found if any(word in sql for word in newer)] == []
 
