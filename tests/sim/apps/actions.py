@@ -224,6 +224,8 @@ def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> Non
     for each in mesh.history.writes.values():
         written = each.device == device.name and each.step > safe_step and each not in shown
         each.at_risk |= written or any(name == device.name and step > safe_step for name, step in each.replaced)
+    for each in shown:
+        each.outlived_stores.add(device.name)
     mesh.did(device, action)
 
 

@@ -10,7 +10,8 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from meshnode.api.views.conflicts import ConflictView
-from meshnode.engine.conflicts.row_detection import OVERWRITTEN, WRITTEN_HERE
+from meshnode.engine.conflicts.row_detection import CONTINUED, OVERWRITTEN, WRITTEN_HERE
+from meshnode.features.adoption.sync.repairs import MissingValuesError
 from sim.apps.history import ABSENT, Change, identity
 from sim.apps.mesh import Finding, Mesh
 
@@ -35,8 +36,11 @@ def conflict_closed_by_later_write(mesh: Mesh, finding: Finding) -> bool:
 
 
 def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
-    """Only its authors record a conflict, and they lose that record with their database."""
-    if finding.checker != "nothing_lost" or finding.closed:
+    """Only its authors record a conflict, and they lose that record with their database.
+
+    The other author may still have an earlier record, which the lost one has superseded.
+    """
+    if finding.checker != "nothing_lost" or any(each.reason != CONTINUED for each in finding.closed):
         return False
     earlier, loser, later = mesh.history.changes_around(finding.write)
     rivals = [each for each in earlier + later if each.cell == loser.cell and not _has_seen(loser, each)]
@@ -46,19 +50,17 @@ def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
 
 def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
     """A device that has dropped or lost history refuses to bring back the deleted row of an open conflict."""
-    return "meshnode rehydrate" in str(finding.error) and _did(mesh, *DROP_HISTORY, *LOSE_STORE)
+    is_refusal = isinstance(finding.error, MissingValuesError) and "meshnode rehydrate" in str(finding.error)
+    return is_refusal and _did(mesh, *DROP_HISTORY, *LOSE_STORE)
 
 
 def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
     """A device that first catches up with a peer that lacks its file's rows signs them again, as other rows."""
-    return _may_be_duplicate(mesh, finding) and _did(mesh, *LOSE_STORE)
-
-
-def _may_be_duplicate(mesh: Mesh, finding: Finding) -> bool:
-    """Return whether an old value or an orphan is explained by a second copy of a row with an integer key."""
-    if finding.checker == "nothing_returns" and finding.write is not None:
-        return not mesh.schema.has_text_key(finding.write.cell.table)
-    return finding.checker == "hidden_rows_cannot_be_shown" and _kind(finding) == "orphan"
+    if finding.checker == "hidden_rows_cannot_be_shown" and _kind(finding) == "orphan":
+        return any(write.outlived_stores for write in mesh.history.in_conflict(finding.conflict))
+    if finding.checker != "nothing_returns" or mesh.schema.has_text_key(finding.write.cell.table):
+        return False
+    return bool(finding.write.outlived_stores - {device for device, _ in finding.write.replaced})
 
 
 def _kind(finding: Finding) -> str:
