@@ -46,6 +46,7 @@ from meshnode.features.adoption.sync.checkout import Plan
 from meshnode.features.adoption.sync.signing import Signed
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure_store
+from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Wait
 from meshnode.store.tables.pending_rows import RowId
 
@@ -167,7 +168,8 @@ class WorkingCopy:
             self._unsigned |= session.update(follow_up.retry_waiting)
         if not only_writes and self._sign():  # otherwise the plan is small, and shares the transaction
             return Step(more=True)
-        plan = self._check_out(db, force=overflowed or (is_new and captured) or self._notes_are_due())
+        force = overflowed or (is_new and captured) or self._notes_are_due()
+        plan = self._check_out(db, force=force, only_writes=only_writes)
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)
         if plan.delayed:
@@ -222,10 +224,10 @@ class WorkingCopy:
 
     # --- Checkout
 
-    def _check_out(self, db: sqlite3.Connection, *, force: bool) -> Plan:
+    def _check_out(self, db: sqlite3.Connection, *, force: bool, only_writes: bool) -> Plan:
         """Plan without the lock, which is taken only if the file must change."""
         session = self.session
-        plan, largest = self._plan(db, force=force)
+        plan, largest = self._plan(db, force=force, only_writes=only_writes)
         if session.state.planned is None:
             return plan
         with app_file.transaction(db, write=True):
@@ -245,13 +247,15 @@ class WorkingCopy:
         self._rejected.clear()
         return plan
 
-    def _plan(self, db: sqlite3.Connection, *, force: bool) -> tuple[Plan, dict[int, int]]:
+    def _plan(self, db: sqlite3.Connection, *, force: bool, only_writes: bool = False) -> tuple[Plan, dict[int, int]]:
         """Sign what is left, and return the plan and the store's largest id in each table. Raises QuestionError."""
         session, checked = self.session, dict[str, set[Any]]()
 
         def job(workspace: Workspace, state: FileState) -> tuple[Signed | None, Plan, dict[int, int]]:
             signed = self._sign_page(workspace) if self._unsigned else None
             follow_up.restore_edits(workspace, state)
+            if only_writes and not (force or pending_rows.exist(workspace.tx, session.file_no)):
+                return signed, Plan(), {}  # the last round left no repair or changeset waiting either
             plan = checkout.plan(workspace, self._rejected, TableWaits(workspace, session.options, session.present))
             state.waiting = sorted({*state.waiting, *plan.unmigrated})
             hidden = undeclared_references.hidden_keys(workspace, plan)

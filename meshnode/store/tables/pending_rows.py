@@ -101,6 +101,11 @@ def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
     return list(tx.execute(sql, (changeset,)))
 
 
+def exist(tx: Tx, file_no: int) -> bool:
+    """Return whether any of a file's rows is queued."""
+    return tx.execute(f"SELECT 1 FROM meshnode_pending WHERE {OF_FILE} LIMIT 1", (file_no,)).fetchone() is not None  # noqa: S608
+
+
 def any_changeset(tx: Tx) -> bool:
     """Return whether any queued row belongs to a changeset."""
     return tx.execute("SELECT 1 FROM meshnode_pending WHERE changeset <> x'' LIMIT 1").fetchone() is not None
@@ -120,6 +125,11 @@ def overlapping(tx: Tx, changeset: bytes) -> list[bytes]:
         (changeset, changeset),
     )
     return [each for (each,) in found]
+
+
+def remove_alone(tx: Tx, rows: Iterable[RowId]) -> None:
+    """Take rows off the queue, except as parts of changesets."""
+    tx.executemany("DELETE FROM meshnode_pending WHERE table_no = ? AND key = ? AND changeset = x''", rows)
 
 
 def remove(tx: Tx, rows: Iterable[RowId]) -> None:

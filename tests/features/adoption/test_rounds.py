@@ -4,15 +4,18 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import loopback
 from support.working_copies import Killed, adopted, agreed
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.adoption.sync import base_rows, checkout
 from meshnode.features.adoption.working_copy import Step, WorkingCopy
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 from meshnode.node.node import Node
+from meshnode.store.tables import pending_rows
 
 TABLES = "CREATE TABLE t (id INTEGER PRIMARY KEY, a); CREATE TABLE u (id TEXT PRIMARY KEY, a)"
 WRITES = "INSERT INTO t (a) VALUES ('x'); INSERT INTO u VALUES ('k', 'y')"
@@ -83,3 +86,46 @@ async def test_a_put_runs_rounds_only_for_a_table_that_a_file_may_have(tmp_path,
             app.execute("CREATE TABLE new (id TEXT PRIMARY KEY, a)")
             await node.put("app.new", {"id": "k"}, {"a": "x"})
             assert app.execute("SELECT a FROM new").fetchall() == [("x",)]
+
+
+FAMILY = """
+CREATE TABLE team (id INTEGER PRIMARY KEY, name UNIQUE, colour DEFAULT 'red');
+CREATE TABLE person (id TEXT PRIMARY KEY, team REFERENCES team, boss REFERENCES person, note)
+"""
+MEMBERS = """
+INSERT INTO team VALUES (1, 'a', NULL), (2, NULL, 'blue');
+INSERT INTO person VALUES ('p', 1, NULL, NULL), ('q', 2, 'p', 1.0), ('r', NULL, 'r', '')
+"""
+
+
+@pytest.mark.parametrize(
+    ("rows", "writes", "events"),
+    [(MEMBERS, "", 5), ("", MEMBERS, 5), (MEMBERS, "UPDATE team SET colour = 'green'; UPDATE person SET note = 1", 10)],
+    ids=["adopted", "inserted", "edited"],
+)
+def test_own_rows_skip_a_checkout_that_would_change_nothing(rows, writes, events, tmp_path, monkeypatch):
+    planned, plan = [], checkout.plan
+    monkeypatch.setattr(checkout, "plan", lambda *args: planned.append(plan(*args)) or planned[-1])
+    (a,) = adopted(tmp_path, FAMILY, rows, count=1)
+    a.do(writes)
+    a.settle()
+    assert (len(a.signed()), sum(each.rows for each in planned)) == (events, 0)
+
+    def bases():
+        found = (
+            base_rows.unpack(row) for (row,) in a.bench.sql("SELECT row FROM meshnode_base ORDER BY table_no, key")
+        )
+        return [replace(row, parents=sorted(row.parents)) for row in found]
+
+    before = bases()
+    a.transact(lambda _, tx: [pending_rows.add_table(tx, no) for no in tx.adopted])
+    a.settle()
+    assert (sum(each.rows for each in planned), bases()) == (5, before)
+
+
+def test_an_edit_does_not_skip_the_checkout_of_a_peers_edit_to_its_row(tmp_path):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, a, b)", "INSERT INTO t VALUES ('k', 0, 0)")
+    b.do("UPDATE t SET b = 0.0"), b.settle()
+    a.receive(b)
+    a.do("UPDATE t SET a = 1"), a.settle()
+    assert a.query("SELECT a, typeof(b) FROM t") == [(1, "real")]

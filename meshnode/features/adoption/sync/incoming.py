@@ -15,7 +15,6 @@ from meshnode.features.adoption.sync.repairs import carry_over
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.visibility import UNFIT
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.store.tables.pending_rows import RowId, by_table
 
 
@@ -68,7 +67,7 @@ class Incoming:
             if name not in values and not (is_shown and name not in old.own and not table.token):
                 kept.setdefault(name, default)
         kept.update(self._fillers(table, {**values, **kept}))
-        order = stored.newest(table.app.claimed)[:CLOCK_BYTES] if len(table.app.uniques) > 1 or not table.token else b""
+        order = store_rows.claim_order(table, stored)
         new = BaseRow(values, order=order, kept=kept, revived=stored.state.tombstone is not None, outdated=outdated)
         in_file = base is not None and not base.hidden and not differing(new.own, base.own, table.app.columns)
         problem = self._rejected.get(row) or ("" if in_file else table.checks.problem(new.own))

@@ -42,14 +42,18 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
 
     Values that travel as blobs come first, so that the rest of the row waits for their content.
     """
-    sizes = {name: _size(name) + _size(value) for name, value in columns.items()}
-    part: Values = {name: value for name, value in columns.items() if _is_reference(value, sizes[name] + key_bytes)}
-    rest = {name: value for name, value in columns.items() if name not in part}
+    part: Values = {}
+    rest = []
+    for name, value in columns.items():
+        cost = _size(name) + _size(value)
+        if _is_reference(value, cost + key_bytes):
+            part[name] = value
+        else:
+            rest.append((name, value, cost + 8))
     while len(part) > PAYLOAD_COLUMNS:
         yield {name: part.pop(name) for name in list(part)[:PAYLOAD_COLUMNS]}
     size = key_bytes + len(part) * _REFERENCE_COST
-    for name, value in rest.items():
-        cost = sizes[name] + 8
+    for name, value, cost in rest:
         if part and (len(part) == PAYLOAD_COLUMNS or size + cost > _ROOM):
             yield part
             part, size = {}, key_bytes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from meshnode.features.adoption.file.tables import Reference, Values, differing,
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations import doubts
 from meshnode.features.adoption.migrations.doubts import Doubt
-from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, unmerged
+from meshnode.features.adoption.sync import base_rows, current_rows, key_changes, limits, references, unmerged
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
@@ -51,6 +52,12 @@ def sign(workspace: Workspace) -> Signed:
     member, rows, more = context.membership.by_site.get(context.site), 0, bool(page.rows)
     writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
     found: list[Doubt] = []
+    current: list[RowId] = []
+
+    @cache
+    def earliest_ms(table_no: int) -> int:
+        table = workspace.tables[table_no]
+        return max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
 
     def pages() -> Iterator[SigningPage]:
         if more:
@@ -63,14 +70,14 @@ def sign(workspace: Workspace) -> Signed:
         for each in pages():
             rows += len(each.rows)
             for row, at_ms in each.rows.items():
-                table = workspace.tables[row[0]]
-                floor_ms = max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
-                signed_ms = min(max(at_ms, floor_ms), workspace.now_ms)
+                signed_ms = min(max(at_ms, earliest_ms(row[0])), workspace.now_ms)
                 for change in _settle(workspace, each, row, at_ms, found, allowed):
                     yield signed_ms, change
             each.flush()
+            current.extend(each.current)
 
     events = write_captured(context, tx, changes())
+    current_rows.skip_checkout(workspace, current)
     if found:
         events += write_captured(context, tx, ((workspace.now_ms, each) for each in doubts.settle(workspace, found)))
     return Signed(rows, events, more)
@@ -97,7 +104,7 @@ def _settle(
     if outcome.lacks_content and outcome.base is base:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         return []
-    page.finish(row, outcome.base)
+    page.finish(row, outcome.base, is_current=outcome.is_current)
     if outcome.base is not None and outcome.base.unsigned is not None:
         page.flush()
         workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
@@ -120,6 +127,7 @@ class _Outcome:
     changes: list[LocalChange] = field(default_factory=list)
     losers: Losers = field(default_factory=Losers)
     lacks_content: bool = False  # some of the change is decided once a large value has arrived
+    is_current: bool = False  # the changes leave nothing to check out, unless the row has rivals
 
 
 class _RowSigner:
@@ -206,7 +214,14 @@ class _RowSigner:
         postponed = self._outcome.losers.postponed
         later = Unsigned(Action.UPDATE, [], postponed, unsigned.exact, postponed) if postponed else None
         outdated = [*base.outdated, *self._outcome.losers.outdated]
-        self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later, outdated=outdated)
+        if stored is None and payload is not None:  # as a checkout would load it
+            values = {name: value for name, value in values.items() if value is not None or name in payload}
+        after = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later, outdated=outdated)
+        self._outcome.base = after
+        if payload is not None and current_rows.is_undisturbed(after, parents):
+            self._outcome.is_current = stored is None or (
+                not whole and current_rows.is_plain_edit(self._workspace, table, after, stored, payload)
+            )
 
     def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
         """Return the payload that creates the row, or None if a delete in the store wins."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync import base_rows, current_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -18,14 +18,19 @@ class SigningPage:
 
     def __init__(self, workspace: Workspace, queue: Queue, max_rows: int, max_bytes: int) -> None:
         self.rows: dict[RowId, int] = {}  # with the time of each change
+        self.current: dict[RowId, None] = {}  # the finished rows that a checkout would leave as they are
         self._workspace = workspace
         self._bases: dict[RowId, BaseRow | None] = {}
         self._unflushed: dict[int, dict[RowId, BaseRow | None]] = {}  # the stored base of finished rows, by table
         self._load(queue, max_rows, max_bytes)
-        self._without_events = set(self.rows)
-        for table_no in {row[0] for row in self.rows}:
-            states = row_states.load(workspace.tx, table_no, [key for no, key in self.rows if no == table_no])
-            self._without_events.difference_update((table_no, key) for key in states)
+        self._without_events: set[RowId] = set()
+        self._uncontested: set[RowId] = set()
+        for table_no, keys in pending_rows.by_table(self.rows).items():
+            states = row_states.load(workspace.tx, table_no, keys)
+            self._without_events.update((table_no, key) for key in keys if key not in states)
+            claims = [claim for key in keys if (base := self._bases[table_no, key]) for claim in base.claims]
+            if not current_rows.any_contested(workspace.tx, table_no, claims):
+                self._uncontested.update((table_no, key) for key in keys)
 
     def _load(self, queue: Queue, max_rows: int, max_bytes: int) -> None:
         workspace = self._workspace
@@ -56,11 +61,14 @@ class SigningPage:
         workspace = self._workspace
         return None if row in self._without_events else store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
 
-    def finish(self, row: RowId, base: BaseRow | None) -> None:
-        """Give a row its new base, and move it to the queue for checkout."""
+    def finish(self, row: RowId, base: BaseRow | None, *, is_current: bool = False) -> None:
+        """Give a row its new base, and queue it for checkout unless it `is_current` and has no rivals."""
+        if is_current and row in self._uncontested:
+            self.current[row] = None
         self._unflushed.setdefault(row[0], {})[row] = self._bases[row]
         self._bases[row] = base
         self._without_events.discard(row)
+        self._uncontested.discard(row)
 
     def flush(self) -> None:
         """Store the finished rows."""
@@ -69,4 +77,4 @@ class SigningPage:
         self._unflushed.clear()
         tx.executemany("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", before)
         base_rows.replace_all(tx, ((row, base, self._bases[row]) for row, base in before.items()))
-        pending_rows.add(tx, before)
+        pending_rows.add(tx, (row for row in before if row not in self.current))

@@ -12,7 +12,7 @@ from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
 from meshnode.store.sqlite import bulk
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -49,6 +49,16 @@ def has_edited_dropped(table: BoundTable, stored: StoreRow, site: bytes, since: 
     """Return whether a device has written, after an event, to a column that the file no longer has."""
     dropped = (rank for name, rank in stored.state.columns.items() if name not in table.cells)
     return any(rank > since and rank[SITE_OF_RANK] == site for rank in dropped)
+
+
+def needs_order(table: BoundTable) -> bool:
+    """Return whether a table's base rows have an order. If only an id can clash, the token decides instead."""
+    return len(table.app.uniques) > 1 or not table.token
+
+
+def claim_order(table: BoundTable, row: StoreRow) -> bytes:
+    """Return a row's `BaseRow.order`."""
+    return row.newest(table.app.claimed)[:CLOCK_BYTES] if needs_order(table) else b""
 
 
 def written_ms(rank: Rank) -> int:

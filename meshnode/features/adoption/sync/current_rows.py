@@ -1,0 +1,67 @@
+"""Spare a signed row its checkout if that is certain to change nothing.
+
+Applying an event queues its row, even if the event came from the file. A checkout then loads the store's version and
+decides the row again, which costs more than signing it. The tests here may miss such a row, but never pass another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from meshnode.features.adoption.file.tables import Reference, Values, differing
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow, Role
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.hlc import hlc_of_rank
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.pending_rows import RowId
+
+
+def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -> bool:
+    """Return whether the file shows a row, and each of its parents, exactly as the base says the store has it."""
+    if base.kept or base.mapped or base.unsigned or base.problem or base.outdated or base.aliases or base.disturbed:
+        return False
+    return all(
+        None in reference.wanted(base.values) if parent is None else not (parent.mapped or parent.disturbed)
+        for reference, parent in parents.items()
+    )
+
+
+def is_plain_edit(workspace: Workspace, table: BoundTable, base: BaseRow, stored: StoreRow, payload: Values) -> bool:
+    """Return whether a write makes the store's row equal to the base, and leaves its relations to others alone."""
+    related = (name for each in table.app.references for name in (*each.columns, each.cell))
+    if not (table.app.claimed.isdisjoint(payload) and payload.keys().isdisjoint(related)):
+        return False
+    written = {**stored.values, **payload}
+    return (
+        written.keys() == base.values.keys()
+        and not differing(written, base.values, written)
+        and base.revived == (stored.state.tombstone is not None)
+        and hlc_of_rank(stored.latest) <= workspace.context.clock  # not so after the clock was set back
+        and workspace.implied_defaults(table).keys() <= written.keys()
+        and not workspace.bindings[table.no].renamed
+    )
+
+
+def any_contested(tx: Tx, table_no: int, claims: Sequence[bytes]) -> bool:
+    """Return whether a hidden or mapped row wants one of these claims. It may win once their holder is signed."""
+    return any(list(base_rows.linked_to_any(tx, table_no, claims, role, role)) for role in (Role.RIVAL, Role.ALIAS))
+
+
+def skip_checkout(workspace: Workspace, rows: Sequence[RowId]) -> None:
+    """Take signed rows off the queue for checkout, and give them the one thing that it would: their order."""
+    tx = workspace.tx
+    pending_rows.remove_alone(tx, rows)
+    for table_no, keys in pending_rows.by_table(rows).items():
+        table = workspace.tables[table_no]
+        for chunk in row_states.chunks(keys) if store_rows.needs_order(table) else ():
+            states, changes = row_states.load(tx, table_no, chunk), []
+            for key, base in base_rows.stream(tx, table_no, chunk):
+                order = store_rows.claim_order(table, StoreRow(states[key][0], base.values, whole=True))
+                changes.append(((table_no, key), base, replace(base, order=order)))
+            base_rows.replace_all(tx, changes)
