@@ -115,7 +115,7 @@ class Window(tk.Tk):
         if self.shown:
             edited = {name: text for name, text in fields.items() if text != (getattr(self.shown, name) or "")}
             if edited:
-                self.notes.patch(self.shown.id, **edited)
+                self.notes.patch(self.shown.id, base=self.shown, **edited)
                 self.shown = self.notes.get(self.shown.id)
 
     def add(self) -> None:

@@ -230,8 +230,12 @@ class Operations:
         """Set a table's class to `shared`, `raw` or `private`. Applies immediately, also to open connections."""
 
     @operation("tables", raises=_WRITING)
-    async def put(self, table: str, key: Values, columns: Values) -> Receipt:
-        """Write these columns of a row, creating it if necessary. The write is signed and on disk on return."""
+    async def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> Receipt:
+        """Write these columns of a row, creating it if necessary. The write is signed and on disk on return.
+
+        `base` has the row's columns as you read them. Only those that differ from it are then written, and whatever
+        another device has written since is kept or becomes a conflict.
+        """
 
     @operation("tables", raises=_WRITING)
     async def remove(self, table: str, key: Values) -> Receipt:

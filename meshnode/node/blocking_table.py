@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from copy import deepcopy
 from typing import Any, Final, Generic, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.features.tables.change import Change
-from meshnode.features.tables.row_writes import Write
+from meshnode.features.tables.row_writes import Write, check_one_base, no_row_to_edit
 from meshnode.features.tables.table import Key, MismatchHandler, Table
 from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
@@ -35,13 +37,23 @@ class BlockingTable(Generic[T]):
         self._node.run(lambda _: self._table.create(key=key, own_numbers=own_numbers, table_class=table_class))
         return self
 
-    def upsert(self, *rows: T) -> Receipt:
-        """Insert or update rows atomically, writing only the columns that differ."""
-        return self._node.write([self._table.upserting(row) for row in rows])
+    def upsert(self, *rows: T, base: T | None = None) -> Receipt:
+        """Insert or update rows atomically, writing only the columns that differ from the row, and from `base`."""
+        check_one_base(rows, base)
+        return self._node.write([self._table.upserting(row, base) for row in rows])
 
     def patch(self, key: Key, /, **columns: Any) -> Receipt:
         """Set the given columns of a row. Raises NotFoundError if the row does not exist."""
         return self._node.write([self._table.patching(key, columns)])
+
+    @contextmanager
+    def edit(self, key: Key, /) -> Iterator[T]:
+        """Read a row, and save the fields that the block changes. Raises NotFoundError if it does not exist."""
+        base = self.get(key)
+        if base is None:
+            raise no_row_to_edit(self.name, repr(key))
+        yield (row := deepcopy(base))
+        self.upsert(row, base=base)
 
     def delete(self, key: Key, /) -> Receipt:
         """Delete a row. Raises NotFoundError if it does not exist."""
@@ -88,9 +100,9 @@ class BlockingTable(Generic[T]):
 
     # --- building writes for Transaction
 
-    def upserting(self, row: T) -> Write:
+    def upserting(self, row: T, base: T | None = None) -> Write:
         """Build the write for `upsert` without applying it."""
-        return self._table.upserting(row)
+        return self._table.upserting(row, base)
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
         """Build the write for `patch` without applying it."""

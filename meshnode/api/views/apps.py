@@ -55,6 +55,7 @@ class RowWrite(View, frozen=True, kw_only=True):
     intent: Literal["put", "upsert", "patch", "delete"]
     columns: Values = msgspec.field(default_factory=dict)
     key: Values | None = None  # null if the key columns are in `columns`
+    base: Values | None = None  # the row that the caller started from, as in `put`
 
 
 class WrittenView(View, frozen=True, kw_only=True):

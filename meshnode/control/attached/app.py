@@ -357,7 +357,8 @@ class Attached(TableAccess):
         if key is not None and not isinstance(key, Mapping):
             key = named_key(queries.Table(tx, SCHEMA, name).destination, key)
         columns, named = dict(write.columns), None if key is None else dict(key)
-        return [RowWrite(table=name, intent=write.intent.value, columns=columns, key=named)]
+        base = None if write.base is None else dict(write.base)
+        return [RowWrite(table=name, intent=write.intent.value, columns=columns, key=named, base=base)]
 
     def _own(self, table: str) -> str:
         if "." in table:

@@ -15,7 +15,7 @@ from meshnode.engine.core.writer_state import Cache
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import AGREED_PER_BATCH, CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import SITE_OF_RANK, Relation, Status, conflict_id
+from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, Status, conflict_id, same_value
 from meshnode.model.hlc import Rank
 from meshnode.model.policy import TableClass
 from meshnode.store.sqlite.database import Tx
@@ -57,6 +57,13 @@ class ConflictDetector:
         if entry.table_class is not TableClass.PRIVATE:
             self._rows.append((entry, key_bytes, before, applied))
 
+    def add_known(self, entry: TableEntry, key_bytes: bytes, column: str | None, ours: Side, theirs: Side) -> None:
+        """Record that the author of a local write says that it had not seen another."""
+        position = Concurrency(self._context, self._tx).position(ours.rank)
+        assert position is not None
+        agreed = column is not None and same_value(ours.value, theirs.value)
+        self._store(entry, key_bytes, DetectedConflict(column, ours, position, theirs, Relation.CONCURRENT, agreed))
+
     def finish(self) -> None:
         """Record new conflicts, close superseded ones and enforce the size limits."""
         evidence = Concurrency(self._context, self._tx)
@@ -80,19 +87,22 @@ class ConflictDetector:
         self._keep(entry, key_bytes, row)
 
     def _keep(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
-        assert entry.no is not None
         for found in row.found:
-            number = self._context.sites.number(self._tx, found.theirs.site)
-            if self._is_over_limit(number, found):
-                continue
-            if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, number, found)):
-                self._agreed += found.agreed
-                self._recorded[number] = self._recorded.get(number, 0) + 1
-                self._watched.rows(self._tx).add((entry.no, hash(key_bytes)))
+            self._store(entry, key_bytes, found)
         for site in row.overflow:
             self._drop(self._context.sites.number(self._tx, site))
         for conflict, reason in row.ended:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
+
+    def _store(self, entry: TableEntry, key_bytes: bytes, found: DetectedConflict) -> None:
+        assert entry.no is not None
+        number = self._context.sites.number(self._tx, found.theirs.site)
+        if self._is_over_limit(number, found):
+            return
+        if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, number, found)):
+            self._agreed += found.agreed
+            self._recorded[number] = self._recorded.get(number, 0) + 1
+            self._watched.rows(self._tx).add((entry.no, hash(key_bytes)))
 
     def _is_over_limit(self, number: int, found: DetectedConflict) -> bool:
         """Return whether the batch has reached its limit. A member could otherwise create unlimited conflicts."""

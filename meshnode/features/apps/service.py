@@ -106,7 +106,8 @@ class _Schema(NamedTuple):
         if "." in row.table:
             raise UsageError(f"invalid table name {row.table[:40]!r}: an attached app must omit the schema")
         key = None if row.key is None else validate_values(row.key)
-        return Write(self.name, row.table, Intent(row.intent), validate_values(row.columns), key)
+        base = None if row.base is None else validate_values(row.base)
+        return Write(self.name, row.table, Intent(row.intent), validate_values(row.columns), key, base=base)
 
 
 class _Position(NamedTuple):

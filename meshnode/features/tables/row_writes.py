@@ -9,7 +9,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from meshnode.api.views.common import Receipt
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.core.context import Context
@@ -17,13 +18,16 @@ from meshnode.errors import NotFoundError, RowError, UsageError
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.unseen_writes import UnseenWrites
 from meshnode.features.tables.where import Condition
 from meshnode.merge.rows import RowState
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.token_keys import complete_key
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
@@ -51,6 +55,20 @@ class Write:
     key: Key = None
     condition: Condition | None = None  # for DELETE_WHERE
     row_type: RowType[Any] | None = None  # unless the write is untyped
+    base: Mapping[str, Scalar] | None = None  # the row that the caller started from, if it has named one
+
+
+def untyped_write(table: str, intent: Intent, key: Values, columns: Values, base: Values | None = None) -> Write:
+    """Return a write by table name. Raises UsageError for a value that cannot be stored."""
+    schema, name = parse_table(table)
+    before = None if base is None else validate_values(base)
+    return Write(schema, name, intent, validate_values(columns), validate_values(key), base=before)
+
+
+def check_one_base(rows: Sequence[object], base: object) -> None:
+    """Raise UsageError if a base is given for several rows."""
+    if base is not None and len(rows) != 1:
+        raise UsageError("`base` goes with exactly one row; to save several, upsert each in a transaction")
 
 
 def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
@@ -73,7 +91,9 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[Write]) -> list[Event]
     """
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
-    return write_changes(context, tx, changes, changeset=True) if changes else []
+    events = write_changes(context, tx, changes, changeset=True) if changes else []
+    plan.unseen.record()
+    return events
 
 
 def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event]) -> Receipt:
@@ -92,7 +112,8 @@ def check_patches(tx: Tx, schema: str, writes: Sequence[Write]) -> None:
     """Raise NotFoundError for a patch of a row that its type hides. The node cannot, if it is sent untyped writes."""
     inserted = {write.table for write in writes if write.intent in (Intent.UPSERT, Intent.PUT)}
     for write in writes:
-        if write.intent is Intent.PATCH and write.row_type and write.row_type.fields and write.table not in inserted:
+        is_plain_patch = write.intent is Intent.PATCH and write.base is None
+        if is_plain_patch and write.row_type and write.row_type.fields and write.table not in inserted:
             table = queries.Table(tx, schema, write.table)
             key = named_key(table.destination, write.key)
             if (row := table.get(key)) is not None and write.row_type.hides(row):
@@ -103,17 +124,29 @@ def _no_row_to_patch(table: str, key: Mapping[str, Any]) -> NotFoundError:
     return NotFoundError(f"table {table!r} has no row {str(key)[:100]} to patch; use upsert() to create it")
 
 
+def no_row_to_edit(table: str, key: object) -> NotFoundError:
+    return NotFoundError(
+        f"table {table!r} has no row {str(key)[:100]} to edit; use upsert() without a base to create it"
+    )
+
+
 class _Planned(NamedTuple):
     """A row as the next write finds it."""
 
     row: queries.Row | None  # None if it does not exist, or the row type hides it
     dead: RowState | None = None  # the state of a deleted or incomplete row, which an insert replaces
 
+    def with_columns(self, columns: Mapping[str, Any]) -> _Planned:
+        assert self.row is not None
+        cleared = [name for name in self.row.cleared if name not in columns]
+        return self._replace(row=self.row._replace(columns={**self.row.columns, **columns}, cleared=cleared))
+
 
 class _Plan:
     """Plans each write against the row as the earlier writes left it."""
 
     def __init__(self, context: Context, tx: Tx) -> None:
+        self.unseen = UnseenWrites(context, tx)
         self._context = context
         self._tx = tx
         self._tables: dict[tuple[str, str], tuple[ReplicatedTable, queries.Table]] = {}
@@ -133,6 +166,8 @@ class _Plan:
         if write.intent is Intent.DELETE:
             self._rows[at] = _Planned(None)
             return [change]
+        if write.base is not None:
+            return self._edit(write, table, change, at, before)
         if before.row is None and write.intent is Intent.PATCH:
             raise _no_row_to_patch(destination.text, key)
         if before.row is None or (before.dead is not None and write.intent is Intent.UPSERT):
@@ -146,9 +181,40 @@ class _Plan:
             columns = {name: value for name, value in columns.items() if _differs(before.row, name, value, write)}
             if not columns:
                 return []
-        cleared = [name for name in before.row.cleared if name not in columns]
-        row = before.row._replace(columns={**before.row.columns, **columns}, cleared=cleared)
-        self._rows[at] = before._replace(row=row)
+        self._rows[at] = before.with_columns(columns)
+        return [replace(change, columns=columns)]
+
+    def _edit(
+        self, write: Write, table: queries.Table, change: LocalChange, at: RowId, before: _Planned
+    ) -> list[LocalChange]:
+        """Plan a write of the columns that differ from its base, as if it had been made offline."""
+        base, stored = write.base or {}, table.find(change.key)
+        if any(name in base and not _same(base[name], value) for name, value in change.key.items()):
+            raise UsageError(
+                f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
+            )
+        columns = {
+            name: value
+            for name, value in (change.columns or {}).items()
+            if not (name in base and _same(base[name], value))
+            if before.row is None or _differs(before.row, name, value, write)
+        }
+        if not columns:
+            return []
+        if before.row is None or before.dead is not None:
+            tombstone = None if stored is None or at in self._rows else stored.state.tombstone
+            if stored is None or tombstone is None or tombstone[SITE_OF_RANK] == self._context.site:
+                raise no_row_to_edit(table.destination.text, change.key)
+            self.unseen.add_delete(table, stored)
+            change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
+        else:
+            self._rows[at] = before.with_columns(columns)
+        if stored is not None and stored.row is not None:
+            written = (name for name in columns if name in stored.state.columns)
+            row = stored.row
+            self.unseen.add_cells(
+                table, stored, [name for name in written if _differs(row, name, base.get(name), write)]
+            )
         return [replace(change, columns=columns)]
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:

@@ -26,7 +26,7 @@ from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.queries import TableQueries
 from meshnode.features.tables.reinserts import marking_inserts
-from meshnode.features.tables.row_writes import Write, receipt_of, write_rows
+from meshnode.features.tables.row_writes import Intent, Write, receipt_of, untyped_write, write_rows
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.tables.undelivered import undelivered_warnings
 from meshnode.runtime.engine import Engine
@@ -138,7 +138,9 @@ class TableService:
             await self._runtime.peers.policy_changed(change)
         return await self._policy()
 
-    async def put(self, table: str, key: Values, columns: Values) -> Receipt:
+    async def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> Receipt:
+        if base is not None:
+            return await self.write_rows([untyped_write(table, Intent.PUT, key, columns, base)])
         return await self._put_rows(table, [RowChange(key=key, columns=columns)])
 
     async def remove(self, table: str, key: Values) -> Receipt:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from copy import deepcopy
 from functools import partial
 from typing import Any, Final, Generic, Protocol, Self, TypeAlias, TypeVar
 
@@ -14,7 +16,7 @@ from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.row_pages import RowPages, row_count
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
 from meshnode.features.tables.row_types import RowType
-from meshnode.features.tables.row_writes import Intent, Write, named_key
+from meshnode.features.tables.row_writes import Intent, Write, check_one_base, named_key, no_row_to_edit
 from meshnode.features.tables.row_writes import Key as StoredKey
 from meshnode.features.tables.upgrade import missing_columns
 from meshnode.features.tables.where import Where, condition_of
@@ -118,21 +120,39 @@ class Table(Generic[T]):
                 await self._host.alter_table(self.name, add_columns=missing)
         return self
 
-    async def upsert(self, *rows: T) -> Receipt:
+    async def upsert(self, *rows: T, base: T | None = None) -> Receipt:
         """Insert or update rows atomically. They are signed and on disk when this returns.
 
-        For an existing row, only the columns that differ are written, so concurrent edits to other columns on other
-        devices survive. `receipt.events` is 0 if nothing changed.
+        For an existing row, only the columns that differ are written. `receipt.events` is 0 if nothing changed.
+
+        To save one row that you have read and changed, pass it as it was read in `base`. Then only the fields that you
+        changed are written, and whatever another device has written since is kept or becomes a conflict.
         """
+        check_one_base(rows, base)
         if len(rows) > _ROWS_ON_THE_LOOP:
             writes = await asyncio.to_thread(lambda: [self.upserting(row) for row in rows])
         else:
-            writes = [self.upserting(row) for row in rows]
+            writes = [self.upserting(row, base) for row in rows]
         return await self._host.write_rows(writes)
 
     async def patch(self, key: Key, /, **columns: Any) -> Receipt:
-        """Set the given columns of a row; None sets null. Raises NotFoundError if the row does not exist."""
+        """Set the given columns of a row; None sets null. Raises NotFoundError if the row does not exist.
+
+        If `base=` is a row, it is the one that you started from, as in `upsert`. Otherwise it names a column.
+        """
         return await self._host.write_rows([self.patching(key, columns)])
+
+    @asynccontextmanager
+    async def edit(self, key: Key, /) -> AsyncIterator[T]:
+        """Read a row, and save the fields that the block changes with that row as the `base` (see `upsert`).
+
+        Nothing is written if the block raises. Raises NotFoundError if the row does not exist.
+        """
+        base = await self.get(key)
+        if base is None:
+            raise no_row_to_edit(self.name, repr(key))
+        yield (row := deepcopy(base))
+        await self.upsert(row, base=base)
 
     async def delete(self, key: Key, /) -> Receipt:
         """Delete a row. Raises NotFoundError if it does not exist."""
@@ -203,16 +223,21 @@ class Table(Generic[T]):
 
     # --- building writes, also for Transaction
 
-    def upserting(self, row: T) -> Write:
+    def upserting(self, row: T, base: T | None = None) -> Write:
         """Build the write for `upsert` without applying it."""
-        return Write(self.schema, self.plain_name, Intent.UPSERT, self.row_type.values(row), row_type=self.row_type)
+        values, before = self.row_type.values(row), None if base is None else self.row_type.values(base)
+        return Write(self.schema, self.plain_name, Intent.UPSERT, values, row_type=self.row_type, base=before)
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
         """Build the write for `patch` without applying it."""
+        row_type, base = self.row_type, None
+        if isinstance(columns.get("base"), row_type.python):  # no column can hold a row of its own table
+            columns = dict(columns)
+            base = row_type.values(columns.pop("base"))
         if not columns:
             raise UsageError(f"nothing to patch in table {self.name!r}; pass at least one column=value")
-        values = self.row_type.patch(columns)
-        return Write(self.schema, self.plain_name, Intent.PATCH, values, self._key(key), row_type=self.row_type)
+        values = row_type.patch(columns)
+        return Write(self.schema, self.plain_name, Intent.PATCH, values, self._key(key), row_type=row_type, base=base)
 
     def deleting(self, key: Key) -> Write:
         """Build the write for `delete` without applying it."""

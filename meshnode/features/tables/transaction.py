@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from meshnode.api.json_values import validate_values
-from meshnode.api.views.common import Receipt, Values, parse_table
+from meshnode.api.views.common import Receipt, Values
 from meshnode.errors import UsageError
-from meshnode.features.tables.row_writes import Intent, Write
+from meshnode.features.tables.row_writes import Intent, Write, check_one_base, untyped_write
 
 if TYPE_CHECKING:
     from meshnode.features.tables.table import Key
@@ -20,7 +19,7 @@ T_contra = TypeVar("T_contra", contravariant=True)
 class WritableTable(Protocol[T_contra]):
     """A `Table` or `BlockingTable`, as a transaction uses it."""
 
-    def upserting(self, row: T_contra) -> Write:
+    def upserting(self, row: T_contra, base: T_contra | None = None) -> Write:
         """Return the write that `upsert` would apply."""
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
@@ -55,26 +54,27 @@ class Transaction:
             raise UsageError(f"this transaction has no receipt because nothing was written: {why}")
         return self._receipt
 
-    def upsert(self, table: WritableTable[T], /, *rows: T) -> None:
+    def upsert(self, table: WritableTable[T], /, *rows: T, base: T | None = None) -> None:
         """Queue an insert or update of these rows, like `Table.upsert`."""
+        check_one_base(rows, base)
         for row in rows:
-            self._add(table.upserting(row))
+            self._add(table.upserting(row) if base is None else table.upserting(row, base))
 
     def patch(self, table: WritableTable[Any], key: Key, /, **columns: Any) -> None:
-        """Queue an update of these columns. The commit raises NotFoundError if the row does not exist."""
+        """Queue an update like `Table.patch`. The commit raises NotFoundError if the row does not exist."""
         self._add(table.patching(key, columns))
 
     def delete(self, table: WritableTable[Any], key: Key, /) -> None:
         """Queue a delete. The commit raises NotFoundError if the row does not exist."""
         self._add(table.deleting(key))
 
-    def put(self, table: str, key: Values, columns: Values) -> None:
+    def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> None:
         """Queue a write by table name that creates the row if needed, like `Node.put`."""
-        self._add(_untyped_write(table, Intent.PUT, key, columns))
+        self._add(untyped_write(table, Intent.PUT, key, columns, base))
 
     def remove(self, table: str, key: Values) -> None:
         """Queue a delete by table name, like `Node.remove`."""
-        self._add(_untyped_write(table, Intent.DELETE, key, {}))
+        self._add(untyped_write(table, Intent.DELETE, key, {}))
 
     def end(self) -> Sequence[Write]:
         """Stop accepting writes and return the queued ones. The node calls this when the block ends."""
@@ -89,8 +89,3 @@ class Transaction:
         if self._ended:
             raise UsageError("this transaction has ended; start a new one")
         self._writes.append(write)
-
-
-def _untyped_write(table: str, intent: Intent, key: Values, columns: Mapping[str, Any]) -> Write:
-    schema, name = parse_table(table)
-    return Write(schema, name, intent, validate_values(columns), validate_values(key))

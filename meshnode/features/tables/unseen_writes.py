@@ -1,0 +1,65 @@
+"""Keep what an edit overwrites without having seen it, as a conflict.
+
+The edit is signed after the writes that arrived since its base was read, so it would pass for a deliberate replacement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.detection import ConflictDetector
+from meshnode.engine.core.context import Context
+from meshnode.model.conflict import SITE_OF_RANK, Side, Status
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import queries, row_states
+from meshnode.store.tables.value_lookup import lookup_values
+
+
+class _Unseen(NamedTuple):
+    table: queries.Table
+    key: bytes
+    column: str | None  # None for a delete
+    side: Side
+
+
+class UnseenWrites:
+    """Collects other devices' writes before a transaction's events are signed, and records them afterwards."""
+
+    def __init__(self, context: Context, tx: Tx) -> None:
+        self._context = context
+        self._tx = tx
+        self._found: list[_Unseen] = []
+
+    def add_cells(self, table: queries.Table, stored: queries.StoredRow, columns: Iterable[str]) -> None:
+        """Add the current values of these cells, and those in their open conflicts, which the edit would end."""
+        key, conflicts = stored.key_bytes, conflict_store.watched(self._tx, table.destination.no, stored.key_bytes)
+        for name in columns:
+            rank = stored.state.columns[name]
+            sides = [each.theirs for each in conflicts if each.column == name and each.status is Status.OPEN]
+            if rank[SITE_OF_RANK] != self._context.site and stored.row is not None:
+                logged = lookup_values(self._tx, self._context.sites, {name: rank})
+                sides.append(Side(rank, logged.get(name, stored.row.columns[name])))
+            self._found += [_Unseen(table, key, name, side) for side in sides]
+
+    def add_delete(self, table: queries.Table, stored: queries.StoredRow) -> None:
+        assert stored.state.tombstone is not None
+        self._found.append(_Unseen(table, stored.key_bytes, None, Side(stored.state.tombstone, None)))
+
+    def record(self) -> None:
+        """Record a conflict between each of those writes and the one that has replaced it."""
+        if not self._found:
+            return
+        detector = ConflictDetector(self._context, self._tx, local=True)
+        for table, key, column, theirs in self._found:
+            state = row_states.get(self._tx, table.destination.no, key)
+            rank = None if state is None else state.upsert if column is None else state.columns.get(column)
+            if state is not None and rank is not None:
+                written = {name: each for name, each in state.columns.items() if each == rank}
+                values = lookup_values(self._tx, self._context.sites, written)
+                ours = Side(rank, values if column is None else values[column])
+                detector.add_known(
+                    self._context.tables.numbered(self._tx, table.destination.no), key, column, ours, theirs
+                )
+        detector.finish()
