@@ -195,8 +195,8 @@ class _Plan:
             )
         columns = {
             name: value
-            for name, value in (change.columns or {}).items()
-            if not (name in base and _same(base[name], value))
+            for name, value in write.columns.items()
+            if name not in change.key and not (name in base and _same(base[name], value))
             if before.row is None or _differs(before.row, name, value, write)
         }
         if not columns:

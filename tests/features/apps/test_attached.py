@@ -70,6 +70,15 @@ async def test_two_apps_have_their_own_schemas_and_files(node: Node, tmp_path: P
             ]
 
 
+async def test_an_edit_keeps_what_the_node_wrote_in_between(node: Node, tmp_path: Path) -> None:
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        await items.upsert(Item("a", "Milk"))
+        await node.put("notes.items", {"id": "a"}, {"number": 7})
+        await items.upsert(Item("a", "Oat milk"), base=Item("a", "Milk"))
+        assert await items.get("a") == Item("a", "Oat milk", 7)
+
+
 async def test_an_app_has_the_same_table_api_as_a_node(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")

@@ -47,9 +47,9 @@ class AffectedRows:
         self.verdicts: dict[RowId, Verdict] = {}  # of the rows that have a base now
         self._workspace = workspace
 
-    def update(self, changes: Mapping[RowId, Change]) -> None:
-        """Decide these rows and all that depend on them."""
-        workspace = self._workspace
+    def update(self, changes: Mapping[RowId, Change]) -> list[RowId]:
+        """Decide these rows and all that depend on them, and return those that this has concerned."""
+        workspace, decided = self._workspace, []
         parents = tuple(
             (no, frozenset(workspace.parent_table(each).no for each in table.app.references))
             for no, table in workspace.tables.items()
@@ -59,12 +59,13 @@ class AffectedRows:
             if rows := [(no, key) for no in group for key in waiting.get(no, ())]:
                 region = _Region(workspace, group, changes)
                 children = region.decide(rows)
-                self._store(region, changes)
+                decided += self._store(region, changes)
                 for no, keys in by_table(children).items():
                     waiting.setdefault(no, []).extend(keys)
+        return decided
 
-    def _store(self, region: _Region, taken: Collection[RowId]) -> None:
-        changed = []
+    def _store(self, region: _Region, taken: Collection[RowId]) -> list[RowId]:
+        changed, decided = [], []
         for row, (old, _) in region.rows.items():
             verdict = region.verdicts.get(row)
             new = verdict and verdict.base
@@ -72,11 +73,13 @@ class AffectedRows:
             if differs:
                 changed.append((row, old, new))
             if differs or row in taken or row in self.after or (verdict and (verdict.unmet or verdict.base.hidden)):
+                decided.append(row)
                 self.before.setdefault(row, old)
                 self.after[row] = new
                 self.verdicts.pop(row, None)
                 self.verdicts.update({row: verdict} if verdict else {})
         base_rows.replace_all(self._workspace.tx, changed)
+        return decided
 
 
 def missing_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Reference]:

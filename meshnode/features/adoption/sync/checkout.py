@@ -63,13 +63,12 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     tx = workspace.tx
     _queue_rows_hidden_by_older_rules(tx)
     batch, incoming, affected = next_batch(workspace, tables), Incoming(workspace, rejected), AffectedRows(workspace)
-    repairs = Repairs(workspace, affected.before)
+    repairs = Repairs(workspace, affected.before, affected.verdicts)
     rows = list(
         dict.fromkeys([*batch.rows, *(row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables)])
     )
     while rows:
-        affected.update(incoming.take(rows))
-        changes = repairs.find(affected.verdicts)
+        changes = repairs.find(affected.update(incoming.take(rows)))
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)
     edits = FileEdits(workspace, affected.before, affected.after)

@@ -24,7 +24,7 @@ from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import key_changes, limits, moves, references, store_rows
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, moves, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
@@ -50,18 +50,24 @@ class MissingValuesError(UsageError):
 class Repairs:
     """Collects the repairs of one checkout. `before` has the rows as the file has them."""
 
-    def __init__(self, workspace: Workspace, before: Mapping[RowId, BaseRow | None]) -> None:
+    def __init__(
+        self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
+    ) -> None:
         self.postponed: set[RowId] = set()  # the rows whose repair is this device's task, but must wait
         self.moved: list[RowId] = []  # the rows that have lost their keys
         self._workspace = workspace
         self._before = before
+        self._verdicts = verdicts
+        self._unexamined: list[RowId] = []
         self._repaired: set[RowId] = set()
         self._changes: dict[RowId, list[LocalChange]] = {}
         self._followed: set[tuple[RowId, str]] = set()  # by row and reference; keys can be swapped, so only once
         self._next_ids: dict[int, Iterator[int]] = {}
 
-    def find(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
-        """Return the next changes to sign, by row."""
+    def find(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
+        """Return the next changes to sign, by row, given the rows that have been decided since the last call."""
+        self._unexamined += decided
+        verdicts = {row: self._verdicts[row] for row in self._unexamined if row in self._verdicts}
         changes = self._move(verdicts)  # on their own, because other repairs might write to the old keys
         if not changes:
             for row, verdict in verdicts.items():
@@ -71,7 +77,7 @@ class Repairs:
                 if base.problem and base.hidden is not Hidden.INVALID:
                     self._make_valid(row, base)
                 self._finish_rename(row)
-            changes, self._changes = self._changes, {}
+            changes, self._changes, self._unexamined = self._changes, {}, []
             self._repaired.update(changes)
         return changes
 
@@ -83,7 +89,7 @@ class Repairs:
             for reference in unmet:
                 if cells := self._follow(row, base, reference, renamed):
                     wanted.setdefault(row, {}).update(cells)
-            if base.hidden is Hidden.SAME_ID and (new_id := self._new_id(row, base)) is not None:
+            if self._has_lost_id(row, base) and (new_id := self._new_id(row, base)) is not None:
                 column = workspace.tables[row[0]].key_names[0]
                 wanted.setdefault(row, {})[column] = new_id
                 notices[row] = f"another device had used id {base.values[column]}, so this one's row now has {new_id}"
@@ -117,6 +123,12 @@ class Repairs:
             return {}
         self._followed.add((row, reference.cell))
         return moves.pointing_to(workspace, table, reference, parent)
+
+    def _has_lost_id(self, row: RowId, base: BaseRow) -> bool:
+        """An orphan counts too, or a chain of rows with taken ids would get new ones one at a time."""
+        if base.hidden is Hidden.ORPHAN and self._workspace.tables[row[0]].is_numbered:
+            return base_rows.holder(self._workspace.tx, row[0], base.claims[0]) is not None
+        return base.hidden is Hidden.SAME_ID
 
     def _new_id(self, row: RowId, base: BaseRow) -> int | None:
         """Return a new id for a row that this device inserted, if the old one was merely the next number."""
