@@ -7,7 +7,7 @@ from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing
 from meshnode.features.adoption.file_conflicts import Detail, FileConflict
-from meshnode.features.adoption.sync import base_rows, cycles, limits, moves, repairs, store_rows
+from meshnode.features.adoption.sync import base_rows, cycles, id_clashes, limits, moves, repairs, store_rows
 from meshnode.features.adoption.sync.affected_rows import missing_parents
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -46,7 +46,9 @@ def resolve(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool)
     else:
         changes = _restore_parents(workspace, row, base)
     # Other rows may keep a chosen row hidden, so its conflict ends only with the checkout that shows it.
-    if not (changes and prefer_first and detail.kind in (Hidden.UNIQUE, Hidden.ORPHAN)):
+    if base is not None and prefer_first and detail.kind in (Hidden.UNIQUE, Hidden.ORPHAN):
+        pending_rows.add(workspace.tx, [row])
+    else:
         file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
     return sign_now(workspace, changes)
 
@@ -70,7 +72,9 @@ def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> lis
         return []
     if cells is None:
         return [table.change(stored.values, None)] if stored.state.exists else []
-    cells = {name: value for name, value in cells.items() if name in table.app.columns}
+    renamed = workspace.bindings[table.no].renamed
+    carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
+    cells = {name: value for name, value in {**carried, **cells}.items() if name in table.app.columns}
     if not stored.whole:
         return repairs.restore_row(workspace, table, row[1], base, cells)
     names = {*differing(cells, stored.values, cells), *(base.outdated if base else ())}
@@ -147,7 +151,7 @@ def _restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Lo
 
 
 def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:
-    new_id = next(moves.unused_ids(workspace, table), None)
+    new_id = next(id_clashes.unused_ids(workspace, table), None)
     if new_id is None:
         raise UsageError(f"table {table.app.name!r} has no ids left: change the id of the visible row")
     return _move(workspace, {row: {table.key_names[0]: new_id}})

@@ -13,10 +13,12 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts, resolution
+from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync.base_rows import Hidden
+from meshnode.features.adoption.sync.bindings import read_binding
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.conflict_queries import (
@@ -55,7 +57,7 @@ class ConflictService:
 
         def find(context: Context, tx: Tx) -> tuple[Conflict | FileConflict, bytes, bool]:
             found = _find_conflict(tx, named.id.hex())
-            on_row = isinstance(found, Conflict) and found.column is None and found.table_no in context.adopted
+            on_row = isinstance(found, Conflict) and found.table_no in context.adopted and _needs_file(tx, found)
             return found, find_site(prefer, _sites(tx, context.membership, found)), on_row
 
         found, site, on_adopted_row = await self._runtime.storage.transact(find)
@@ -118,10 +120,16 @@ def _has_first_won(tx: Tx, found: FileConflict) -> bool:
     return any(detail.column in cells and same_value(cells[detail.column], detail.first.value) for cells in later)
 
 
+def _needs_file(tx: Tx, conflict: Conflict) -> bool:
+    return conflict.column is None or conflict.column in read_binding(tx, conflict.table_no).renamed.values()
+
+
 def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
-    """Resolve a write against a delete. Preferring the write brings back the whole row, not only the written cells."""
+    """Resolve as the file has the row: whole, even if a delete took it, and under its columns' present names."""
     conflict, preferred = preferred_side(workspace.context, workspace.tx, conflict_id, site)
-    cells = preferred.value if isinstance(preferred.value, dict) else None
+    cells: Values | None = preferred.value if isinstance(preferred.value, dict) else None
+    if conflict.column is not None:
+        cells = {conflict.column: preferred.value}
     event = resolution.sign_now(
         workspace, resolution.write_version(workspace, (conflict.table_no, conflict.key_bytes), cells)
     )

@@ -50,6 +50,14 @@ def test_an_edit_does_not_land_on_the_row_that_has_taken_the_id(rows, tmp_path):
     assert [each.detail.first.value["note"] for each in a.conflicts()] == ["about milk"]
 
 
+def test_a_position_that_has_gone_to_another_entry_is_a_new_row(tmp_path):
+    schema = "CREATE TABLE t (list TEXT, place INT, track INT, PRIMARY KEY (list, place))"
+    (device,) = adopted(tmp_path, schema, "INSERT INTO t VALUES ('l', 1, 10), ('l', 2, 20)", count=1)
+    save(device, "('l', 1, 20)")
+    device.settle()
+    assert [each[-1] for each in device.signed(2)] == [None, {"track": 20}, None]
+
+
 def test_a_value_that_other_rows_share_does_not_identify_one(tmp_path):
     members = a, b = adopted(
         tmp_path, LISTS.format("INTEGER"), "INSERT INTO t VALUES (1, 'x', 'ann', 0), (2, 'y', 'ann', 0)"
@@ -158,6 +166,35 @@ def test_an_id_that_may_mean_something_is_not_changed(check, row_id, tmp_path):
     b.do(f"INSERT INTO t VALUES ({row_id}, 'b')")
     assert agreed(members, "SELECT v FROM t WHERE id > 1") == [("a",)]
     assert kinds(a) == kinds(b) == ["id"]
+
+
+@pytest.mark.parametrize(
+    "insert",
+    [
+        "INSERT INTO t VALUES (2, 'fetched twice', '{0}')",
+        "INSERT INTO t VALUES (2, '{0}', ''); INSERT INTO part VALUES (2, '{0}')",
+    ],
+    ids=["alike", "shared"],
+)
+def test_a_counted_id_that_something_else_may_depend_on_is_not_changed(insert, tmp_path):
+    schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, title, seen); CREATE TABLE part (id INTEGER PRIMARY KEY, body)"
+    members = a, b = adopted(tmp_path, schema, "INSERT INTO t VALUES (1, '', '')")
+    a.do(insert.format("a"))
+    b.do(insert.format("b"))
+    assert agreed(members, "SELECT id FROM t") == [(1,), (2,)]
+    assert set(kinds(b)) == {"id"}
+
+
+@pytest.mark.parametrize("write", ["UPDATE t SET title = 'b again' WHERE id = 2", "DELETE FROM t WHERE id = 2"])
+def test_a_write_to_the_former_id_does_not_silently_replace_the_other_row(write, tmp_path):
+    members = a, b = adopted(tmp_path, TICKETS, "INSERT INTO t VALUES (1, 'root', NULL)")
+    a.do("INSERT INTO t VALUES (2, 'from a', 1)")
+    b.do("INSERT INTO t VALUES (2, 'from b', 1)")
+    sync(*members)
+    b.do(write)
+    sync(*members)
+    b.resolve(*b.conflicts(), first=False)
+    assert agreed(members, "SELECT title, up FROM t WHERE id > 1") == [("from a", 1), ("from b", 1)]
 
 
 def test_a_row_keeps_its_id_until_a_column_that_may_refer_to_it_is_explained(tmp_path):

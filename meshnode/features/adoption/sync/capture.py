@@ -16,11 +16,12 @@ from meshnode.features.adoption.file.app_file import FileRow, Note
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.migrations.seeds import Seeds
-from meshnode.features.adoption.sync import base_rows, limits
+from meshnode.features.adoption.sync import base_rows, id_clashes, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.reinserts import SAMPLE_ROWS, Reinserts
+from meshnode.features.adoption.sync.likeness import Likeness
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.tables import pending_rows, skipped_versions
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -86,15 +87,16 @@ class Capture:
         replaced = {row.key for row in deleted if row.key in moved}
         if not changed:
             return replaced
-        others = dict([*base_rows.page(self._tx, table.no, b"", SAMPLE_ROWS), *(found for _, found in had)])
-        reinserts = Reinserts(table, (base.view for base in others.values() if not base.hidden))
-        return replaced | {row.key for row, old in changed if not reinserts.is_same_row(old, row.values or {})}
+        likeness = Likeness(self._tx, table, (found for _, found in had))
+        return replaced | {row.key for row, old in changed if not likeness.is_same_row(old, row.values or {})}
 
     def _read(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
         table = self._table
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             self._note_skipped((table.no, found[0]), note)
+            if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, found[1]):
+                found = self._as_unseen(*found)
             same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)
@@ -106,6 +108,14 @@ class Capture:
                 self._save((table.no, found[0]), found[1], gone, note.deleted_ms or note.written_ms)
         if values is not None:
             self._insert(values, note)
+
+    def _as_unseen(self, key: bytes, base: BaseRow) -> tuple[bytes, BaseRow]:
+        """Make a write conflict with other devices' values, because the application may have meant another row."""
+        stored, site = store_rows.load(self._tx, self._table, key), self._workspace.context.site
+        ranks = stored.state.columns if stored else {}
+        theirs = {name for name in self._table.app.columns if name in ranks and ranks[name][SITE_OF_RANK] != site}
+        values = {name: value for name, value in base.values.items() if name not in theirs}
+        return key, replace(base, values=values, kept={**{name: base.own.get(name) for name in theirs}, **base.kept})
 
     def _insert(self, values: Values, note: Note) -> None:
         workspace, table = self._workspace, self._table

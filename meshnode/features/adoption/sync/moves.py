@@ -9,7 +9,6 @@ from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.id_blocks import LAST_ID, IdBlocks, slot_of
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
 from meshnode.features.adoption.sync.base_rows import Hidden, Role
@@ -18,20 +17,7 @@ from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Status
-from meshnode.store.tables import adopted_files
-from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
-
-
-def unused_ids(workspace: Workspace, table: BoundTable) -> Iterator[int]:
-    """Yield new ids, from a block that the application has not started."""
-    context, column = workspace.context, quote(table.key_names[0])
-    size = next(each.options.id_block for each in adopted_files.read_all(workspace.tx) if each.no == workspace.file_no)
-    blocks = IdBlocks(slot_of(context.membership, context.site), size)
-    (largest,) = workspace.tx.execute(f"SELECT max({column}) FROM {quote(table.text)}").fetchone()  # noqa: S608
-    start = blocks.next_block(largest)
-    while (start := blocks.next_block(start)) + size <= LAST_ID:
-        yield from range(start, start + size)
 
 
 def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:

@@ -15,16 +15,14 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import base_rows, key_changes, limits, moves, references, store_rows
+from meshnode.features.adoption.sync import id_clashes, key_changes, limits, moves, references, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
@@ -35,12 +33,9 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
-from meshnode.store.log import event_log, watermarks
+from meshnode.store.log import watermarks
 from meshnode.store.tables import deleted_values, token_keys, whole_rows
-from meshnode.store.tables.pending_rows import RowId
-
-RENUMBERED: Final = "renumbered"
-"""The notice kind for a row that got a new id, because another device had used its own."""
+from meshnode.store.tables.pending_rows import RowId, by_table
 
 
 class MissingValuesError(UsageError):
@@ -62,7 +57,6 @@ class Repairs:
         self._repaired: set[RowId] = set()
         self._changes: dict[RowId, list[LocalChange]] = {}
         self._followed: set[tuple[RowId, str]] = set()  # by row and reference; keys can be swapped, so only once
-        self._next_ids: dict[int, Iterator[int]] = {}
 
     def find(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
         """Return the next changes to sign, by row, given the rows that have been decided since the last call."""
@@ -89,13 +83,14 @@ class Repairs:
             for reference in unmet:
                 if cells := self._follow(row, base, reference, renamed):
                     wanted.setdefault(row, {}).update(cells)
-            if self._has_lost_id(row, base) and (new_id := self._new_id(row, base)) is not None:
-                column = workspace.tables[row[0]].key_names[0]
-                wanted.setdefault(row, {})[column] = new_id
-                notices[row] = f"another device had used id {base.values[column]}, so this one's row now has {new_id}"
+        for row, new_id in self._new_ids(verdicts):
+            column = workspace.tables[row[0]].key_names[0]
+            wanted.setdefault(row, {})[column] = new_id
+            old_id = verdicts[row].base.values[column]
+            notices[row] = f"another device had used id {old_id}, so this one's row now has {new_id}"
         changes = moves.move_if_safe(workspace, wanted)
         for row in filter(changes.get, notices):
-            workspace.notice(RENUMBERED, workspace.tables[row[0]], notices[row])
+            workspace.notice(id_clashes.RENUMBERED, workspace.tables[row[0]], notices[row])
         self.moved += moves.old_keys(changes)
         return changes
 
@@ -124,27 +119,14 @@ class Repairs:
         self._followed.add((row, reference.cell))
         return moves.pointing_to(workspace, table, reference, parent)
 
-    def _has_lost_id(self, row: RowId, base: BaseRow) -> bool:
-        """An orphan counts too, or a chain of rows with taken ids would get new ones one at a time."""
-        if base.hidden is Hidden.ORPHAN and self._workspace.tables[row[0]].is_numbered:
-            return base_rows.holder(self._workspace.tx, row[0], base.claims[0]) is not None
-        return base.hidden is Hidden.SAME_ID
-
-    def _new_id(self, row: RowId, base: BaseRow) -> int | None:
-        """Return a new id for a row that this device inserted, if the old one was merely the next number."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
-        column, token = table.key_names
-        if row in self._repaired or base.values[token] < 0 or column in table.app.checked:
-            return None
-        events = event_log.of_row(workspace.tx, *row)
-        if not any(event.site == workspace.context.site for _, event in islice(events, 1)):
-            return None
-        if not _is_counted(workspace, table, base.values[column]) or not self._can_repair(row, None):
-            return None
-        self._repaired.add(row)
-        if table.no not in self._next_ids:
-            self._next_ids[table.no] = moves.unused_ids(workspace, table)
-        return next(self._next_ids[table.no], None)
+    def _new_ids(self, verdicts: Mapping[RowId, Verdict]) -> Iterator[tuple[RowId, int]]:
+        workspace = self._workspace
+        hidden = (row for row, verdict in verdicts.items() if verdict.base.hidden)
+        for table_no, keys in by_table(row for row in hidden if workspace.tables[row[0]].is_numbered).items():
+            table = workspace.tables[table_no]
+            found = id_clashes.renumberable(workspace, table, {key: verdicts[table_no, key].base for key in keys})
+            rows = [(table_no, key) for key in found if self._can_repair((table_no, key), None)]
+            yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
     def _wrote(self, row: RowId, reference: Reference) -> bool:
         stored = store_rows.load(self._workspace.tx, self._workspace.tables[row[0]], row[1])
@@ -222,12 +204,6 @@ class Repairs:
         workspace = self._workspace
         ours = Version.local(workspace.context.site, workspace.now_ms, value)
         file_conflicts.keep_value(workspace.tx, row, column, ours, displaced, workspace.now_ms)
-
-
-def _is_counted(workspace: Workspace, table: BoundTable, row_id: int) -> bool:
-    """Return whether an id is one of a sequence. One that stands alone may mean something, like a product code."""
-    neighbors = (each for each in (row_id - 1, row_id + 1) if -LAST_ID <= each <= LAST_ID)
-    return any(token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], each) for each in neighbors)
 
 
 def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> Values | None:

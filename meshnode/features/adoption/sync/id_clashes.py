@@ -1,0 +1,94 @@
+"""Find new ids for this device's rows that have lost theirs to another device's.
+
+An id may only change if nothing depends on it that would not follow. Wherever something may, the row stays hidden, and
+its conflict leaves the choice to the user. `undeclared_references` looks for columns that may hold the id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from meshnode.features.adoption.file.id_blocks import LAST_ID, IdBlocks, slot_of
+from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.likeness import Likeness
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import hlc_of_rank
+from meshnode.store.log import event_log
+from meshnode.store.tables import adopted_files, token_keys
+from meshnode.store.tables.definition import quote
+from meshnode.store.tables.pending_rows import RowId
+
+RENUMBERED: Final = "renumbered"
+"""The notice kind for a row that got a new id, because another device had used its own."""
+
+_TOGETHER_MS: Final = 2000  # rows of two tables that got one id within this time may be parts of one record
+_REMEMBERED_MS: Final = 24 * 3_600_000  # how long an application may go on using a row's former id
+
+
+def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes, BaseRow]) -> list[bytes]:
+    """Return the keys of those hidden rows of a numbered table that this device should give new ids."""
+    tx, (column, token) = workspace.tx, table.key_names
+    # Orphans count too, or a chain of rows with taken ids would get new ones one at a time.
+    winners = {
+        key: winner
+        for key, base in hidden.items()
+        if base.hidden in (Hidden.SAME_ID, Hidden.ORPHAN) and base.values[token] > 0
+        if (winner := base_rows.holder(tx, table.no, base.claims[0])) and _was_inserted_here(workspace, (table.no, key))
+    }
+    if not winners or column in table.app.checked:
+        return []
+    likeness = Likeness(tx, table, winners.values())
+    return [
+        key
+        for key, (_, winner) in winners.items()
+        if _is_counted(workspace, table, winner.values[column])
+        if not likeness.is_same_row(winner.view, hidden[key].view)
+        if not _shares_id(workspace, table, hidden[key])
+    ]
+
+
+def unused_ids(workspace: Workspace, table: BoundTable) -> Iterator[int]:
+    """Yield new ids, from blocks that the application has not started."""
+    context, column = workspace.context, quote(table.key_names[0])
+    size = next(each.options.id_block for each in adopted_files.read_all(workspace.tx) if each.no == workspace.file_no)
+    blocks = IdBlocks(slot_of(context.membership, context.site), size)
+    (largest,) = workspace.tx.execute(f"SELECT max({column}) FROM {quote(table.text)}").fetchone()  # noqa: S608
+    start = blocks.next_block(largest)
+    while (start := blocks.next_block(start)) + size <= LAST_ID:
+        yield from range(start, start + size)
+
+
+def has_just_taken_id(workspace: Workspace, table: BoundTable, base: BaseRow) -> bool:
+    """Return whether a shown row has the id that a younger row had in this file, until it was lately renumbered."""
+    column, token = table.key_names
+    for other, state in token_keys.rows_with_id(workspace.tx, table.no, column, base.values[column]):
+        if other > base.values[token] and state.tombstone and state.tombstone[SITE_OF_RANK] == workspace.context.site:
+            return workspace.now_ms - hlc_of_rank(state.tombstone).physical < _REMEMBERED_MS
+    return False
+
+
+def _was_inserted_here(workspace: Workspace, row: RowId) -> bool:
+    return next((event.site for _, event in event_log.of_row(workspace.tx, *row)), None) == workspace.context.site
+
+
+def _is_counted(workspace: Workspace, table: BoundTable, row_id: int) -> bool:
+    """Return whether an id is one of a sequence. One that stands alone may mean something, like a product code."""
+    neighbors = (each for each in (row_id - 1, row_id + 1) if -LAST_ID <= each <= LAST_ID)
+    return any(token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], each) for each in neighbors)
+
+
+def _shares_id(workspace: Workspace, table: BoundTable, base: BaseRow) -> bool:
+    """Return whether a row got its id together with a row of a table that no foreign key connects with its own."""
+    row_id, token = (base.values[name] for name in table.key_names)
+    for other in workspace.tables.values():
+        pairs = ((table.app, other.app), (other.app, table.app))
+        is_connected = any(each.parent == parent.name for child, parent in pairs for each in child.references)
+        if other.is_numbered and other is not table and not is_connected:
+            rows = token_keys.rows_with_id(workspace.tx, other.no, other.key_names[0], row_id)
+            if any(abs(token_keys.born_ms(each) - token_keys.born_ms(token)) <= _TOGETHER_MS for each, _ in rows):
+                return True
+    return False
