@@ -8,8 +8,8 @@ verdict depends on a row's parents and rivals, so the region is complete once it
 - every child in the group, if the row is disturbed or its children would see a difference.
 
 All other parents are shown whatever happens in the region, and are passed as settled. Only deciding a region shows
-which children it needs, so it grows until it is complete. Each time it takes twice as many generations of them, which
-keeps a long chain from being decided once for each of its rows.
+which children it needs, so it grows until it is complete. Each time it takes their descendants too, up to twice its
+size, which keeps a long chain from being decided once for each of its rows.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class _Region:
 
     def decide(self, rows: list[RowId]) -> list[RowId]:
         """Decide these rows and those that they affect. Return the affected rows of later groups."""
-        generations = 0
+        is_growing = False
         while True:
             self._add(rows)
             self.verdicts = visibility.decide(self.world({row: new for row, (_, new) in self.rows.items() if new}))
@@ -115,8 +115,9 @@ class _Region:
             rivals = self._rivals((row, verdict.base) for row, verdict in self.verdicts.items())
             if not (rows := self._outside([*rivals, *children])):
                 return [row for row in children if row[0] not in self._group]
-            rows += self._descendants(rows, generations)
-            generations = 2 * generations + 1
+            if is_growing:
+                rows = self._with_descendants(rows, len(self.rows))
+            is_growing = True  # most regions need only one more step
 
     def world(self, rows: Mapping[RowId, BaseRow]) -> World:
         """Return what deciding these rows takes."""
@@ -144,13 +145,12 @@ class _Region:
         referred = {self._workspace.parent_table(each).no for each in self._references}
         return self._linked((each for each in claims if each[0] in referred), Role.CHILD, Role.CHILD)
 
-    def _descendants(self, rows: list[RowId], generations: int) -> list[RowId]:
+    def _with_descendants(self, rows: list[RowId], enough: int) -> list[RowId]:
         found = dict.fromkeys(rows)
-        while generations and rows:
+        while rows and len(found) < enough:
             names = ((row[0], claim) for row, base in self._load(rows) for claim in (*base.claims, *base.aliases))
             rows = [row for row in self._outside(self._children(names)) if row not in found]
             found.update(dict.fromkeys(rows))
-            generations -= 1
         return list(found)
 
     def _changed_names(self, row: RowId) -> Iterator[tuple[int, bytes]]:
