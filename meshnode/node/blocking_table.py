@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.features.tables.change import Change
-from meshnode.features.tables.row_writes import Write, check_one_base, no_row_to_edit
+from meshnode.features.tables.row_writes import Write, check_one_base
 from meshnode.features.tables.table import Key, MismatchHandler, Table
 from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
@@ -49,9 +49,7 @@ class BlockingTable(Generic[T]):
     @contextmanager
     def edit(self, key: Key, /) -> Iterator[T]:
         """Read a row, and save the fields that the block changes. Raises NotFoundError if it does not exist."""
-        base = self.get(key)
-        if base is None:
-            raise no_row_to_edit(self.name, repr(key))
+        base = self._node.run(lambda _: self._table._get_to_edit(key))
         yield (row := deepcopy(base))
         self.upsert(row, base=base)
 

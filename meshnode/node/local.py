@@ -82,6 +82,9 @@ class LocalNode(Operations, TableAccess):
         """Apply writes prepared by a `Table` or `Transaction` atomically."""
         return await self._services.tables.write_rows(writes)
 
+    async def _capture_sql_writes(self, schema: str, table: str) -> None:
+        await self._runtime.files.flush_tables([(schema, table)])
+
     def refuse_ended(self) -> None:
         """Raise ClosedError unless the node is open."""
         self._runtime.check_open()

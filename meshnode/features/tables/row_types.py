@@ -17,6 +17,7 @@ from meshnode.features.tables import pydantic_models
 from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.row_fields import Field, fields_of, is_row_class
 from meshnode.model.event import Scalar
+from meshnode.model.tokens import is_internal
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.queries import Row
 
@@ -193,7 +194,9 @@ class RowType(Generic[T]):
                     f"the column is declared {column.declared}, which does not preserve {field.kind.name} values; "
                     f"declare it {field.kind.sql} or change the field's type",
                 )
-        missing = [column.name for column in destination.key if self.fields and column.name not in self._by_column]
-        if missing:
+        missing = [
+            each.name for each in destination.key if not (each.name in self._by_column or is_internal(each.name))
+        ]
+        if missing and self.fields:
             what = f"the column is part of the key, but {self.python.__name__} has no such field"
             raise RowError(self.table, missing[0], what)

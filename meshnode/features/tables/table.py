@@ -41,6 +41,8 @@ class Host(Protocol):
 
     async def write_rows(self, writes: Sequence[Write]) -> Receipt: ...
 
+    async def _capture_sql_writes(self, schema: str, table: str) -> None: ...
+
     async def add_table(
         self,
         table: str,
@@ -148,11 +150,15 @@ class Table(Generic[T]):
 
         Nothing is written if the block raises. Raises NotFoundError if the row does not exist.
         """
-        base = await self.get(key)
-        if base is None:
-            raise no_row_to_edit(self.name, repr(key))
+        base = await self._get_to_edit(key)
         yield (row := deepcopy(base))
         await self.upsert(row, base=base)
+
+    async def _get_to_edit(self, key: Key) -> T:
+        await self._host._capture_sql_writes(self.schema, self.plain_name)
+        if (row := await self.get(key)) is None:
+            raise no_row_to_edit(self.name, repr(key))
+        return row
 
     async def delete(self, key: Key, /) -> Receipt:
         """Delete a row. Raises NotFoundError if it does not exist."""

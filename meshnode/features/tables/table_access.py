@@ -36,6 +36,9 @@ class TableAccess(ABC):
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
         """Apply prepared writes atomically."""
 
+    async def _capture_sql_writes(self, schema: str, table: str) -> None:  # noqa: B027  # only a node has adopted files
+        """Bring the table up to date with the adopted file that shows it."""
+
     async def _query_files(self: Host) -> list[DatabaseFile]:
         """Return the files in which a query may find its tables, in order of preference."""
         return [self.storage.file]

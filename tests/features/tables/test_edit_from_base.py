@@ -1,6 +1,7 @@
 """A write that names the row it started from keeps what other devices have written since."""
 
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 
 import pytest
@@ -156,3 +157,20 @@ async def test_a_field_named_base_can_still_be_patched():
         async with table.edit("r") as row:
             row.name = "hex"
         assert await table.get("r") == Radix("r", 16, "hex")
+
+
+@dataclass
+class Counter:
+    id: int
+    n: int
+
+
+async def test_edit_starts_from_what_an_application_has_just_committed(tmp_path):
+    async with LocalMesh("desk") as (node,):
+        with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None, timeout=30)) as db:
+            db.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER); INSERT INTO t VALUES (7, 0)")
+            await node.adopt_file(tmp_path / "app.db")
+            db.execute("UPDATE t SET n = 10")
+            async with node.table("t", Counter).edit(7) as row:
+                row.n += 1
+            assert db.execute("SELECT n FROM t").fetchall() == [(11,)]
