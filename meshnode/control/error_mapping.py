@@ -75,8 +75,3 @@ def decode_error(failure: Failure) -> MeshError:
 def http_status(kind: type[MeshError]) -> int:
     """Return an error's HTTP status. Programs should use the error's name, which is more specific."""
     return next(STATUSES[base] for base in kind.__mro__ if base in STATUSES)
-
-
-def error_kinds() -> list[type[MeshError]]:
-    """Return all error classes in definition order."""
-    return [each for each in vars(errors).values() if isinstance(each, type) and issubclass(each, MeshError)]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 
+import generate_openapi as openapi
 import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from meshnode import errors
 from meshnode.api.interface import Operations
-from meshnode.control import openapi
-from meshnode.control.error_mapping import STATUSES, error_kinds
+from meshnode.control.error_mapping import STATUSES
 from meshnode.control.routes import ROUTES
 from meshnode.errors import MeshError
 
@@ -19,7 +19,7 @@ DOCUMENT = json.loads(COMMITTED)
 
 
 def test_committed_document_matches_the_code() -> None:
-    assert openapi.text() == COMMITTED, "write it again: python -m meshnode.control.openapi"
+    assert openapi.text() == COMMITTED, "write it again: python tests/control/generate_openapi.py"
 
 
 @pytest.mark.slow
@@ -43,7 +43,7 @@ def test_every_operation_has_a_summary_and_a_unique_id() -> None:
 def test_every_error_has_a_description_and_status() -> None:
     told = {each["const"]: each["description"] for each in DOCUMENT["components"]["schemas"]["ErrorName"]["oneOf"]}
     tree = {name for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, MeshError)}
-    assert set(told) == tree == {kind.__name__ for kind in error_kinds()}
+    assert set(told) == tree == {kind.__name__ for kind in openapi.error_kinds()}
     assert told["NotFoundError"].endswith("does not exist. HTTP 404.")
     assert told["RegistrationError"].endswith("HTTP 400.")
     assert {int(text.rpartition(" ")[2].rstrip(".")) for text in told.values()} == set(STATUSES.values())

@@ -19,7 +19,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.tokens import plain_name
 
 Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
-"""Null, bool, integer, float, text or bytes (profile §4). `control/schemas.py` defines the JSON schema."""
+"""Null, bool, integer, float, text or bytes (profile §4). The OpenAPI generator defines its JSON schema."""
 
 Values: TypeAlias = dict[str, Value]
 """Column name to value."""

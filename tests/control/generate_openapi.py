@@ -1,26 +1,30 @@
-"""Generates `openapi.json`: run `python -m meshnode.control.openapi`.
+"""Generate `meshnode/control/openapi.json`: `python tests/control/generate_openapi.py`.
 
 The document is generated during development, because field descriptions are read from comments in the source.
 """
 
 from __future__ import annotations
 
+import inspect
 import json
+import re
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 
+from meshnode import errors
+from meshnode.api.json_values import BYTES_NAME, INTEGER_HIGH, INTEGER_LOW
 from meshnode.api.views.metrics import CONTENT_TYPE
 from meshnode.control.app import DOCUMENT, DOCUMENT_PATH
-from meshnode.control.error_mapping import REQUEST_ERRORS, error_kinds, http_status
-from meshnode.control.requests import BODY_BYTES, Failure
+from meshnode.control.error_mapping import REQUEST_ERRORS, http_status
+from meshnode.control.requests import BODY_BYTES, Arguments, Failure
 from meshnode.control.responses import JSON_TYPE, LINES_TYPE
 from meshnode.control.routes import METRICS, ROUTES, Route
-from meshnode.control.schemas import VALUES, add_descriptions, paragraphs
 from meshnode.errors import CorruptStateError, MeshError, StoreError, TransportError, UsageError
 
-PLACE: Final = Path(__file__).with_name(DOCUMENT)
+PLACE: Final = Path(__file__).parents[2] / "meshnode" / "control" / DOCUMENT
 FAULTS: Final = (MeshError, StoreError, CorruptStateError)  # internal faults, possible in any operation
 REF: Final = "#/components/schemas/{name}"
 ABOUT: Final = f"""The API through which `meshnode` and other programs of the same user control a running node.
@@ -55,6 +59,30 @@ TAGS: Final = {
     "log": ("Retained events, notices and bundles.", ("log", "bundles")),
 }
 """The description and the services of each tag. Unlisted services belong to `node`."""
+
+_FIELD: Final = re.compile(r"    (\w+): .*?  # (?!noqa)(.+)")
+
+VALUES: Final[dict[str, Any]] = {
+    "Value": {
+        "title": "Value",
+        "description": "A column value (profile §4). A number without a decimal point or exponent is an integer.",
+        "anyOf": [
+            {"type": ["null", "boolean", "string"]},
+            {"type": "integer", "minimum": INTEGER_LOW, "maximum": INTEGER_HIGH},
+            {"type": "number"},
+            {"$ref": "#/components/schemas/Bytes"},
+        ],
+    },
+    "Bytes": {
+        "title": "Bytes",
+        "description": "A byte string, encoded as hex.",
+        "type": "object",
+        "properties": {BYTES_NAME: {"type": "string", "pattern": "^([0-9a-f]{2})*$"}},
+        "required": [BYTES_NAME],
+        "additionalProperties": False,
+    },
+}
+"""The schemas that `meshnode.api.views.common.Value` refers to."""
 
 
 def document() -> dict[str, Any]:
@@ -106,17 +134,17 @@ def _path(route: Route, result: dict[str, Any], schemas: dict[str, Any], respons
     common: dict[str, Any] = {"summary": summary, "tags": [_tag_of(route)]}
     if more:
         common["description"] = more
-    errors = _errors(route, responses)
+    failures = _errors(route, responses)
     takes = schemas[route.takes.__name__]
     body = {
         "required": bool(takes.get("required")),
         "content": {JSON_TYPE: {"schema": {"$ref": REF.format(name=route.takes.__name__)}}},
     }
     post = common | {"operationId": route.name, "requestBody": body}
-    found = {"post": post | {"responses": _success(route, result, get=False) | errors}}
+    found = {"post": post | {"responses": _success(route, result, get=False) | failures}}
     if route.reads:
         get = common | {"operationId": f"read-{route.name}", "parameters": _parameters(takes)}
-        found["get"] = get | {"responses": _success(route, result, get=True) | errors}
+        found["get"] = get | {"responses": _success(route, result, get=True) | failures}
     return found
 
 
@@ -154,6 +182,11 @@ def _failure(about: str, names: list[str]) -> dict[str, Any]:
 
 def _content(about: str, content_type: str, schema: dict[str, Any]) -> dict[str, Any]:
     return {"description": about, "content": {content_type: {"schema": schema}}}
+
+
+def error_kinds() -> list[type[MeshError]]:
+    """Return all error classes in definition order."""
+    return [each for each in vars(errors).values() if isinstance(each, type) and issubclass(each, MeshError)]
 
 
 def _error_names() -> dict[str, Any]:
@@ -195,6 +228,42 @@ def _own_path() -> dict[str, Any]:
 
 def _tag_of(route: Route) -> str:
     return next((tag for tag, (_, services) in TAGS.items() if route.operation.service in services), "node")
+
+
+def add_descriptions(schemas: dict[str, Any], kinds: Iterable[Any]) -> dict[str, Any]:
+    """Add each struct's docstring and field comments to its schema."""
+    found: dict[str, type[msgspec.Struct]] = {}
+    for kind in kinds:
+        _gather(kind, found)
+    for name, struct in found.items():
+        if issubclass(struct, Arguments):
+            continue  # generated, and described by its operation
+        schema = schemas[name]
+        schema["description"] = paragraphs(schema.get("description", ""))
+        for field, comment in _comments(struct).items():
+            if field in schema["properties"]:
+                schema["properties"][field]["description"] = f"{comment[0].upper()}{comment[1:]}."
+    return schemas
+
+
+def paragraphs(text: str) -> str:
+    """Join the lines of each paragraph of a docstring."""
+    return "\n\n".join(" ".join(each.split()) for each in inspect.cleandoc(text).split("\n\n"))
+
+
+def _gather(kind: Any, found: dict[str, type[msgspec.Struct]]) -> None:
+    """Collect the structs that a type contains, recursively."""
+    for inside in get_args(kind):
+        _gather(inside, found)
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind.__name__ not in found:
+        found[kind.__name__] = kind
+        for field in msgspec.structs.fields(kind):
+            _gather(field.type, found)
+
+
+def _comments(struct: type[msgspec.Struct]) -> dict[str, str]:
+    matches = [_FIELD.fullmatch(line) for line in inspect.getsource(struct).splitlines()]
+    return {match[1]: match[2] for match in matches if match is not None}
 
 
 if __name__ == "__main__":
