@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from support.manual import ROOT, anchors, prose, read
 
+import meshnode
 from meshnode import Config, Node
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.wire import frames
@@ -30,7 +31,15 @@ def test_reference_covers_every_command_setting_and_node_method():
     assert {command.name for command in build_command_tree().commands} <= set(anchors("docs/reference/cli.md"))
     assert set(re.findall(r"^\| `(\w+)`", read("docs/reference/settings.md"), re.M)) == set(Config.__struct_fields__)
     documented = set(re.findall(r"#### `Node\.(\w+)`", read("docs/reference/python-api.md")))
-    assert {name for name in dir(Node) if name[0] != "_" and callable(getattr(Node, name))} <= documented
+    methods = {name for name in dir(Node) if name[0] != "_" and callable(getattr(Node, name))}
+    assert methods - documented == {"collecting", "refuse_ended", "refuse_in_transaction", "write_rows"}
+
+
+def test_members_left_out_of_the_reference_exist():
+    classes = [getattr(meshnode, name) for name in meshnode.__all__]
+    for entry in generate.INTERNAL:
+        owner, _, name = entry.rpartition(".")
+        assert any(hasattr(cls, name) for cls in ([getattr(meshnode, owner)] if owner else classes)), entry
 
 
 @pytest.mark.parametrize("page", ["README.md", PROTOCOL, *MANUAL, *REFERENCE])
