@@ -1,4 +1,11 @@
-"""Track the watermarks sent and received on a connection, as coalesced changes (SSP/1 §14.2, profile §8). Pure."""
+"""Track the watermarks sent and received on a connection, as coalesced changes (SSP/1 §14.2, profile §8). Pure.
+
+A watermark claims that a node has applied all of one author's events in one table up to an HLC. A receiver that has
+been sent everything may adopt the claim, which is how watermarks pass through relays.
+
+Reports travel on the control stream and can overtake the events that they cover. Each one therefore names the last
+frame staged before it (`after`), and the receiver keeps its claims back until that frame is committed.
+"""
 
 from __future__ import annotations
 
