@@ -86,8 +86,8 @@ class LockedError(IdentityError):
 class MembershipError(UsageError):
     """The signing device or key lacks permission: it is retired, a reader, not an authority, or junior (profile §9)."""
 
-    def __init__(self, message: str, *, cascades: bool = False) -> None:
-        super().__init__(message)
+    def __init__(self, *args: object, cascades: bool = False) -> None:
+        super().__init__(*args)
         self.cascades = cascades  # a retirement was refused only because it would remove other devices too
 
 
@@ -98,7 +98,7 @@ class InviteError(MeshError):
 class PairingError(MeshError):
     """Pairing ended without the device becoming a member."""
 
-    def __init__(self, message: str, refusal: CloseCode | None = None) -> None:
+    def __init__(self, message: str = "", refusal: CloseCode | None = None) -> None:
         super().__init__(message)
         self.refusal = refusal  # the code with which the inviter refused
 
