@@ -50,7 +50,8 @@ def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChang
 
 
 def _settle(workspace: Workspace, table: BoundTable, doubt: Doubt, events: Sequence[Event]) -> Iterator[LocalChange]:
-    history = _History(workspace.provenance(table), workspace.bindings[table.no], events)
+    others = [each for each in events if each.rank != doubt.ours.rank]  # a value must not explain itself
+    history = _History(workspace.provenance(table), workspace.bindings[table.no], others)
     harmless = all(
         history.explains(name, value, is_deleted=doubt.column is None) for name, value in doubt.changed.items()
     )
