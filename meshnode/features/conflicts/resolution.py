@@ -22,6 +22,7 @@ from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Cell, Event
 from meshnode.model.site import short_text
+from meshnode.model.tokens import parent_name
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import deleted_values, queries, row_states, whole_rows
@@ -101,7 +102,7 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     wanted: Mapping[str, Cell] | None
     if conflict.column is not None:
         assert not isinstance(preferred.value, dict)
-        wanted = {conflict.column: preferred.value}
+        wanted = {conflict.column: preferred.value, **_parent_cells(context, tx, conflict.column, preferred)}
     else:
         wanted = preferred.value if isinstance(preferred.value, dict) else None
     if wanted is None:
@@ -119,6 +120,11 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     if all(name in there and same_value(there[name], value) for name, value in wanted.items()):
         return []
     return [LocalChange(entry.schema, entry.name, key, wanted)]
+
+
+def _parent_cells(context: Context, tx: Tx, column: str, side: Side) -> dict[str, Cell]:
+    """Return the cell that says which row a foreign key meant, because another may have that id by now."""
+    return lookup_values(tx, context.sites, {parent_name([column]): side.rank})
 
 
 def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowState, *, lacks_columns: bool) -> None:

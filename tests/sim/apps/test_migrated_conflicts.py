@@ -1,0 +1,47 @@
+"""A conflict can still be resolved either way after its column is migrated, or its parent is replaced."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.scenarios import act, play
+from sim.apps.schema import Schema, Table
+
+
+async def values_typed_just_before_a_migration(mesh):
+    a, b = mesh.members
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(a, "INSERT INTO t0 (id, a, price) VALUES ('k', 'v1', 1000)")
+    await mesh.execute(b, "INSERT INTO t0 (id, a, price) VALUES ('k', 'v2', 900)")
+    await asyncio.sleep(1)
+    await act(mesh, a, "migrate")
+    await act(mesh, b, "connect")
+    await asyncio.sleep(10)
+    await act(mesh, b, "migrate")
+
+
+@pytest.mark.parametrize("migration", ["convert", "rename"])
+def test_a_conflict_outlives_a_migration(migration):
+    schema = Schema([Table("text", ("t0", "t0")), Table("text", ("t0", "t0"))], [(migration, "t0")])
+    outcome = play(values_typed_just_before_a_migration, "migrations", schema=schema)
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
+async def choice_of_a_parent_whose_id_was_used_again(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "INSERT INTO t1 (tag) VALUES ('v2')")
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (7, 'v3')", "UPDATE t1 SET r0 = 7")
+    await asyncio.sleep(1)
+    await mesh.execute(a, "UPDATE t1 SET r0 = 1")
+    await act(mesh, b, "connect", "sync")
+    await mesh.execute(b, "DELETE FROM t0 WHERE id = 7", "INSERT INTO t0 (id, tag) VALUES (7, 'v4')")
+    await act(mesh, b, "sync")
+    (conflict,) = await b.node.conflicts()
+    await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
+    await b.flush()
+    assert [row["r0"] for row in mesh.rows(b)["t1"]] != [7]
+
+
+def test_a_chosen_reference_does_not_lead_to_the_row_that_has_taken_the_id():
+    assert play(choice_of_a_parent_whose_id_was_used_again).findings == []
