@@ -53,7 +53,8 @@ class Detail(msgspec.Struct, frozen=True):
     second: Version
     column: str | None = None
     text: str = ""
-    rival: bytes | None = None  # the key of the row that is shown instead
+    rival: bytes | None = None  # the key of the row that is shown instead, or of the second side's row in a cycle
+    undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move
 
 
 class FileConflict(NamedTuple):

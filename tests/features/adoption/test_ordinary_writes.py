@@ -3,8 +3,6 @@
 import pytest
 from support.working_copies import adopted, agreed, sync
 
-from meshnode.errors import UsageError
-
 
 def kinds(*members):
     return sorted(each.detail.kind for device in members for each in device.conflicts())
@@ -243,12 +241,14 @@ def test_the_conflict_ends_when_the_application_breaks_the_cycle(tmp_path):
     assert kinds(*members) == []
 
 
-def test_a_move_is_not_undone_without_its_history(tmp_path):
-    _, _, c = ring(tmp_path)
-    (conflict,) = c.conflicts()
-    c.bench.sql("DELETE FROM meshnode_log")
-    with pytest.raises(UsageError, match="former parent"):
-        c.resolve(conflict, first=True)
+def test_a_row_that_was_inserted_into_the_cycle_goes_where_the_cycle_was_attached(tmp_path):
+    members = a, b = adopted(tmp_path, FOLDERS, TREE)
+    a.do("UPDATE f SET up = 'y' WHERE id = 'x'")
+    b.do("BEGIN; INSERT INTO f VALUES ('new', 'x'); UPDATE f SET up = 'new' WHERE id = 'y'; COMMIT")
+    sync(*members)
+    a.resolve(*a.conflicts(), first=False)
+    assert agreed(members, "SELECT id FROM f WHERE up IS NULL AND id <> 'top'") in ([("new",)], [("y",)])
+    assert kinds(*members) == []
 
 
 def test_a_cycle_that_an_application_makes_and_keeps_is_no_conflict(tmp_path):

@@ -10,18 +10,17 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from meshnode.engine.apply.local_writes import LocalChange
-from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Reference, differing
+from meshnode.features.adoption.file.tables import Reference, Values, differing
 from meshnode.features.adoption.file_conflicts import CYCLE, Detail, FileConflict, Version
 from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import Status
-from meshnode.store.log import removed_ranges
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.queries import key_of
 
 _TEXT: Final = "two moves have made this row its own ancestor; preferring one undoes the other"
 
@@ -37,7 +36,7 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
                 file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
         for reference in references:
             moved = {
-                row[1]
+                row[1]: old.own
                 for row, new in after.items()
                 if row[0] == table.no and (old := before[row]) and new and not (old.hidden or new.hidden)
                 if differing(old.view, new.view, reference.columns)
@@ -46,27 +45,19 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
             if cycles:
                 had = {key for each in _cycles(_Parents(workspace, table, reference, before), moved) for key in each}
                 for cycle in cycles:
-                    if had.isdisjoint(cycle) and not moved.isdisjoint(cycle):
-                        _record_cycle(workspace, table, reference, cycle)
+                    if had.isdisjoint(cycle) and not moved.keys().isdisjoint(cycle):
+                        _record_cycle(
+                            workspace, table, reference, cycle, {key: moved[key] for key in cycle if key in moved}
+                        )
 
 
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
-    """Return the change that gives one side's row its former parent. Raises UsageError if that is not known."""
-    table, key = workspace.tables[conflict.row[0]], conflict.row[1] if first else conflict.detail.rival or b""
-    reference, stored = _cycle_through(workspace, (table.no, key)), store_rows.load(workspace.tx, table, key)
-    if reference is None or stored is None:
+    """Return the change that gives one side's row its former parent, unless the cycle has ended."""
+    table, detail = workspace.tables[conflict.row[0]], conflict.detail
+    key = conflict.row[1] if first else detail.rival or b""
+    if _cycle_through(workspace, (table.no, key)) is None:
         return []
-    earlier = [
-        each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < stored.newest(reference.columns)
-    ]
-    values = whole_rows.undeleted(earlier)
-    # An insert leaves its nulls out, but so it seems if the event that named the parent was compacted.
-    is_thinned = removed_ranges.any_of(workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
-    if not earlier or (is_thinned and values.keys().isdisjoint(reference.columns)):
-        raise UsageError(
-            f"the former parent of this row of {table.app.name!r} is not known: move it in the application"
-        )
-    return [table.change(stored.values, {name: values.get(name) for name in (*reference.columns, reference.cell)})]
+    return [table.change(key_of(key), detail.undo[0 if first else 1])]
 
 
 class _Parents:
@@ -111,12 +102,28 @@ def _cycle_through(workspace: Workspace, row: RowId) -> Reference | None:
     return None
 
 
-def _record_cycle(workspace: Workspace, table: BoundTable, reference: Reference, cycle: list[bytes]) -> None:
-    """Record a conflict between the cycle's latest move and the latest by another device, if there is one."""
+def _record_cycle(
+    workspace: Workspace, table: BoundTable, reference: Reference, cycle: list[bytes], moved: Mapping[bytes, Values]
+) -> None:
+    """Record a conflict between the cycle's latest move and the latest by another device, if there is one.
+
+    `moved` has the rows that this checkout has moved, as they were.
+    """
+
+    def undo(key: bytes, move: Version) -> Values:
+        events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move.rank]
+        # A row that was inserted there, or whose history is gone, goes where the cycle was attached.
+        former = moved.get(key) or (whole_rows.undeleted(events) if events else moved[min(moved)])
+        if any(former.get(name) is None and table.app.columns[name].not_null for name in reference.columns):
+            former = moved[min(moved)]
+        return {name: former.get(name) for name in (*reference.columns, reference.cell)}
+
     (key, last), *earlier = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank)[::-1]
     for other_key, other in earlier:
         if other.site != last.site:
-            detail = Detail(CYCLE, last, other, text=_TEXT, rival=other_key)
+            detail = Detail(
+                CYCLE, last, other, text=_TEXT, rival=other_key, undo=[undo(key, last), undo(other_key, other)]
+            )
             file_conflicts.add(workspace.tx, (table.no, key), detail, workspace.now_ms, last.rank, other.rank)
             return
 
@@ -130,4 +137,6 @@ def _moves(
 
 
 def _to_itself(table: BoundTable) -> list[Reference]:
-    return [each for each in table.app.references if each.parent == table.app.name]
+    """Return the references along which a row can be moved. One that is part of the key cannot change."""
+    references = (each for each in table.app.references if each.parent == table.app.name)
+    return [each for each in references if table.app.columns.keys() >= set(each.columns)]
