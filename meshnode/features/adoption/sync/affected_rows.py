@@ -48,7 +48,7 @@ class AffectedRows:
         self._workspace = workspace
 
     def update(self, changes: Mapping[RowId, Change]) -> list[RowId]:
-        """Decide these rows and all that depend on them, and return those that this has concerned."""
+        """Decide these rows and all that depend on them, and return those whose verdicts are new."""
         workspace, decided = self._workspace, []
         parents = tuple(
             (no, frozenset(workspace.parent_table(each).no for each in table.app.references))
@@ -72,12 +72,15 @@ class AffectedRows:
             differs = old != new or bool(old and new and differing(old.values, new.values, new.values))
             if differs:
                 changed.append((row, old, new))
+            # A row that stays hidden may need another repair, or another text in its conflict.
             if differs or row in taken or row in self.after or (verdict and (verdict.unmet or verdict.base.hidden)):
                 decided.append(row)
                 self.before.setdefault(row, old)
                 self.after[row] = new
-                self.verdicts.pop(row, None)
-                self.verdicts.update({row: verdict} if verdict else {})
+                if verdict is None:
+                    self.verdicts.pop(row, None)
+                else:
+                    self.verdicts[row] = verdict
         base_rows.replace_all(self._workspace.tx, changed)
         return decided
 
@@ -157,24 +160,20 @@ class _Region:
         """Yield the claims of a row whose children may need another verdict."""
         old, new = self.rows[row].old, self._decided(row)
         had, has = ({*base.claims, *base.aliases} if base else set() for base in (old, new))
-        rival = (row[0], new.rival) if new and new.rival and new.hidden is Hidden.DUPLICATE else None
         if old is None and new is None:
             changed = self._key_claims(row)
-        elif (
-            self._has_moved(row)
-            or (rival is not None and self._has_moved(rival))
-            or (self._is_recursive and any(base and base.disturbed for base in (old, new)))
-        ):
-            changed = had | has
         else:
-            changed = had ^ has
+            changed = had | has if self._concerns_all_children(row) else had ^ has
         return ((row[0], claim) for claim in changed)
 
-    def _has_moved(self, row: RowId) -> bool:
-        old, new = (
-            base and (base.hidden, base.rival, base.mapped) for base in (self.rows[row].old, self._decided(row))
-        )
-        return old != new
+    def _concerns_all_children(self, row: RowId) -> bool:
+        old, new = self.rows[row].old, self._decided(row)
+        if old is None or new is None or (old.hidden, old.rival, old.mapped) != (new.hidden, new.rival, new.mapped):
+            return True
+        if self._is_recursive and (old.disturbed or new.disturbed):
+            return True
+        # The children of a duplicate have the values of its stand-in.
+        return new.hidden is Hidden.DUPLICATE and self._concerns_all_children((row[0], new.rival or b""))
 
     def _decided(self, row: RowId) -> BaseRow | None:
         return self.verdicts[row].base if row in self.verdicts else None

@@ -31,10 +31,8 @@ class Incoming:
         workspace, changes = self._workspace, {}
         for table_no, keys in by_table(rows).items():
             table = workspace.tables[table_no]
-            bases, versions = (
-                base_rows.load(workspace.tx, table_no, keys),
-                store_rows.load_all(workspace.tx, table, keys),
-            )
+            bases = base_rows.load(workspace.tx, table_no, keys)
+            versions = store_rows.load_all(workspace.tx, table, keys)
             for key in keys:
                 base, stored = bases.get(key), versions.get(key)
                 if stored is not None and (later := workspace.provenance(table).waiting_cells(stored.state)) != []:

@@ -1,12 +1,12 @@
 """The automatic repairs, which bring back a row that concurrent changes would hide.
 
-| A row                               | Is repaired by              | Which                                    |
-|-------------------------------------|-----------------------------|------------------------------------------|
-| Refers to a key that has changed    | The reference's author      | Makes it refer to the new key            |
-| Refers to a deleted parent          | The reference's author      | Restores the parent                      |
-| Has the id of an older row          | Its author                  | Gives it a new id                        |
-| Is invalid after two valid edits    | The later edit's author     | Writes its own version of what is checked |
-| Has a value under a column's old name | The value's author        | Writes it under the new name             |
+| A row that                            | Is repaired by          | Who                                   |
+|---------------------------------------|-------------------------|---------------------------------------|
+| Refers to a key that has changed      | The reference's author  | Makes it refer to the new key         |
+| Refers to a deleted parent            | The reference's author  | Restores the parent                   |
+| Has the id of an older row            | Its author              | Gives it a new id (`id_clashes.py`)   |
+| Is invalid after two valid edits      | The later edit's author | Writes its own version of what broke  |
+| Has a value under a column's old name | The value's author      | Writes it under the column's new name |
 
 So one device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything
 that the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
@@ -43,7 +43,7 @@ class MissingValuesError(UsageError):
 
 
 class Repairs:
-    """Collects the repairs of one checkout. `before` has the rows as the file has them."""
+    """Collects the repairs of one checkout. `before` has the rows as the file has them, and `verdicts` as decided."""
 
     def __init__(
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
@@ -156,13 +156,11 @@ class Repairs:
             if key is None or parent is None or parent.whole or parent.state.tombstone is None:
                 continue
             tombstone, parent_row = parent.state.tombstone, (table.no, key)
-            ours = tombstone[SITE_OF_RANK] != site and self._wrote(row, reference)
-            if (
-                not ours
-                or moved_parent(workspace, reference, base)
-                or parent_row in self._repaired
-                or parent_row in self._changes
-            ):
+            if parent_row in self._repaired or parent_row in self._changes:
+                continue
+            if tombstone[SITE_OF_RANK] == site or not self._wrote(row, reference):
+                continue
+            if moved_parent(workspace, reference, base):  # the row could not follow; the old key would be a second copy
                 continue
             if not self._can_repair(row, (table.no, tombstone)):
                 continue
