@@ -213,7 +213,8 @@ class RowConflicts:
             return
         value: WrittenValue = None if columns is None else dict(columns) if column is None else columns[column]
         if columns is None and column is not None:  # a delete turns it into a conflict on the row
-            if any(each.theirs.rank == rank for each in self._pairs.get(None, ())):
+            if on_row := [each.stored for each in self._pairs.get(None, ()) if each.theirs.rank == rank]:
+                _include(on_row[0], column, ours)
                 self._end(pair, CONTINUED)
                 return
             ours, column = replace(ours, value=_one(column, ours.value)), None
@@ -260,6 +261,13 @@ class RowConflicts:
             self.found.remove(pair.stored)
         else:
             pair.stored.closed_reason = reason
+
+
+def _include(on_row: Conflict | DetectedConflict, column: str, ours: Side) -> None:
+    """Add our value to a new conflict with a delete, which so far has only the cells that we had won."""
+    if isinstance(on_row, DetectedConflict) and isinstance(on_row.ours.value, dict) and ours.kept:
+        assert not isinstance(ours.value, dict)
+        on_row.ours = replace(on_row.ours, value={column: ours.value, **on_row.ours.value})
 
 
 def _one(column: str, value: WrittenValue) -> WrittenValue:

@@ -36,6 +36,18 @@ async def edit_after_a_conflict_within_one_device(mesh):
     await mesh.execute(mesh.members[0], "UPDATE t0 SET tag = 'v4' WHERE id = 'k'")
 
 
+async def overwrite_and_delete_of_an_edited_row(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await a.flush()
+    await mesh.execute(a, "UPDATE t0 SET b = 'v3'")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+    await b.flush()
+    await mesh.execute(b, "DELETE FROM t0")
+
+
 async def release_with_the_only_copy_of_a_value(mesh):
     await insert_over_a_hidden_row_of_the_same_device(mesh)
     await act(mesh, mesh.members[0], "sync", "release")
@@ -129,6 +141,7 @@ async def edit_of_a_reinserted_row(mesh):
         insert_over_an_edit_of_a_deleted_row,
         insert_over_a_hidden_row_of_the_same_device,
         edit_after_a_conflict_within_one_device,
+        overwrite_and_delete_of_an_edited_row,
         release_with_the_only_copy_of_a_value,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,
