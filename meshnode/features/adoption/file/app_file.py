@@ -156,7 +156,8 @@ def has_table(db: sqlite3.Connection, name: str) -> bool:
 
 def read_stamp(db: sqlite3.Connection) -> Stamp | None:
     """Return the file's position, or None if it lacks one of the node's tables."""
-    if not (has_table(db, POSITION) and has_table(db, NOTES)):
+    # Unlike `has_table`, this does not scan the catalog, and every round comes here.
+    if not all(db.execute(f"PRAGMA main.table_info({name})").fetchall() for name in (POSITION, NOTES)):
         return None
     rows = db.execute("SELECT mesh_id, file_id, count, random, at_ms FROM meshnode_position").fetchall()
     return Stamp(rows[0][0], Position(*rows[0][1:4]), rows[0][4]) if rows else None

@@ -32,11 +32,14 @@ def await_version(session: Session, db: sqlite3.Connection) -> None:
     version = session.file_version
     if version is None or not session.is_announced:
         return
+    has_versions = bool(version.number or session.ledgers)
+    if not (has_versions or session.is_behind):
+        return
     with app_file.transaction(db):
         session.verify(db)
         after = (session.state.note or (0,))[0]
         is_due = session.is_behind and app_file.first_note_ms(db, after) is not None
-        is_bulk = bool(version.number or session.ledgers) and app_file.has_bulk_update(db, after)
+        is_bulk = has_versions and app_file.has_bulk_update(db, after)
     if is_due or is_bulk:
         app_file.wait_until_quiet(db, session.host.pause, _DUE_QUIET_S if is_due else app_file.QUIET_S)
 
