@@ -226,7 +226,7 @@ class MemoryNode:
         self.force, _ = self.force.with_file_config(done.after)
         return receipt_of(done, await self.reload())
 
-    async def put(self, table: str, key: Values, columns: Values) -> Receipt:
+    async def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> Receipt:
         self._check(columns)
         before = self.stored[table].get(repr(key))
         merged = {**(before.columns if before else {}), **columns}
