@@ -157,6 +157,20 @@ def test_a_row_edited_and_deleted_is_hidden_until_it_is_brought_back_whole(tmp_p
     assert kinds(a) == kinds(b) == []
 
 
+def test_an_incomplete_row_is_listed_as_it_would_come_back(tmp_path):
+    a, b = adopted(
+        tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, title, done)", "INSERT INTO t VALUES ('x', 'old', 0)"
+    )
+    a.do("UPDATE t SET title = 'new'")
+    a.settle()
+    a.do("DELETE FROM t")
+    b.do("UPDATE t SET done = 1")
+    sync(a, b)
+    (conflict,) = b.conflicts()
+    b.resolve(conflict, first=True)
+    assert agreed([a, b], "SELECT * FROM t") == [tuple(conflict.detail.first.value.values())] == [("x", "new", 1)]
+
+
 def test_a_key_that_another_device_deleted_can_be_used_again(tmp_path):
     a, b = adopted(
         tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, title, body)", "INSERT INTO t VALUES ('x', 'T', 'B')"

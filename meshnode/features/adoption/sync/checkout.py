@@ -24,11 +24,12 @@ from meshnode.features.adoption.sync.edits import FileEdits
 from meshnode.features.adoption.sync.incoming import Incoming
 from meshnode.features.adoption.sync.repairs import Repairs, parent_key
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.tokens import without_internal
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
 _UNDONE: Final = b"undone"  # the changeset that keeps the rows of an undone checkout together
@@ -133,6 +134,10 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
         ours = Version.local(workspace.context.site, 0, base.values[name])
         return Detail(file_conflicts.VALUE, theirs, ours, name, _OUTDATED)
     first = Version(stored.newest(table.app.claimed if base.rival else stored.values), without_internal(base.values))
+    if base.hidden is Hidden.INCOMPLETE:  # list what would come back; the deleter may have edited the row first
+        logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
+        known = {name: each for name, each in logged.items() if name in table.cells and type(each) is not LargeValue}
+        first = Version(first.rank, without_internal({**base.values, **known, **stored.values}))
     if base.hidden in (Hidden.NO, Hidden.INVALID):
         valid = None if base.hidden else without_internal(base.view)
         text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
