@@ -48,6 +48,16 @@ def test_an_edit_does_not_land_on_the_row_that_has_taken_the_id(rows, tmp_path):
     assert [each.detail.first.value["note"] for each in a.conflicts()] == ["about milk"]
 
 
+@pytest.mark.parametrize(("title", "is_same"), [("Eggs, a dozen", True), ("item 3", False), ("bread", False)])
+def test_an_edited_text_still_identifies_its_row(title, is_same, tmp_path):
+    rows = f"(1, 'item 1', '', 0), (2, '{'eggs' if is_same else 'item 2'}', '', 0)"
+    members = a, b = adopted(tmp_path, LISTS.format("INTEGER"), f"INSERT INTO t VALUES {rows}")
+    save(a, f"(1, 'item 1', '', 0), (2, '{title}', '', 0)")
+    b.do("UPDATE t SET done = 1 WHERE id = 2")
+    assert agreed(members, "SELECT title, done FROM t WHERE id = 2") == [(title, is_same)]
+    assert kinds(a) == ([] if is_same else ["incomplete"])
+
+
 def test_a_position_that_has_gone_to_another_entry_is_a_new_row(tmp_path):
     schema = "CREATE TABLE t (list TEXT, place INT, track INT, PRIMARY KEY (list, place))"
     (device,) = adopted(tmp_path, schema, "INSERT INTO t VALUES ('l', 1, 10), ('l', 2, 20)", count=1)

@@ -46,7 +46,7 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
         key
         for key, (_, winner) in winners.items()
         if _is_counted(workspace, table, winner.values[column])
-        if not likeness.is_same_row(winner.view, hidden[key].view)
+        if not likeness.shared(winner.view, hidden[key].view)
         if not _shares_id(workspace, table, hidden[key])
     ]
 

@@ -5,11 +5,13 @@ some number their rows by position, or use an id again, and another device's edi
 id now. Two devices may also give one id to different rows, or store the same thing under an id from elsewhere.
 
 The evidence is *identifying* values: text, blobs and large numbers such as times, that no other row is seen to have in
-that column. Each one that is kept speaks for one row, and each that was taken from another row speaks against.
+that column. Each one that is kept speaks for one row, and each that was taken from another row speaks against. A text
+that was only edited counts as kept, or a row with a single text could never change.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
@@ -22,6 +24,8 @@ from meshnode.store.sqlite.database import Tx
 
 _SAMPLE_ROWS: Final = 64
 _LARGE: Final = 1_000_000
+_LEAST_COMMON: Final = 3  # characters
+_KEPT_SHARE: Final = 0.75  # of the shorter text
 
 
 class Likeness:
@@ -29,19 +33,49 @@ class Likeness:
 
     def __init__(self, tx: Tx, table: BoundTable, rows: Iterable[tuple[bytes, BaseRow]]) -> None:
         self._table = table
-        seen = dict([*base_rows.page(tx, table.no, b"", _SAMPLE_ROWS), *rows])
-        views = (base.view for base in seen.values() if not base.hidden)
+        sample = base_rows.page(tx, table.no, b"", _SAMPLE_ROWS)
+        views = [base.view for base in dict([*sample, *rows]).values() if not base.hidden]
+        self._sample = views[:_SAMPLE_ROWS]
         self._counts = Counter((name, view.get(name)) for view in views for name in table.app.columns)
 
     def is_same_row(self, old: Values, new: Values) -> bool:
         """Return whether `new` continues `old`, one of the given rows. In doubt it does, unless the key is a count."""
         table, changed = self._table.app, differing(old, new, self._table.app.columns)
-        kept = sum(self._identifies(name, old.get(name)) for name in table.columns if name not in changed)
-        taken = sum(self._identifies(name, new.get(name)) for name in changed)
+        taken = [name for name in changed if self._identifies(name, new.get(name))]
+        kept = self.shared(old, new)
+        if kept == len(taken):
+            kept += sum(self._is_edit(name, old.get(name), new.get(name)) for name in changed if name not in taken)
         referring = {name for each in table.references for name in each.columns}
         is_count = any(type(old[name]) is int for name in table.key_names if name not in referring)
-        return not changed or kept > taken or (kept == taken and not is_count)
+        return not changed or kept > len(taken) or (kept == len(taken) and not is_count)
+
+    def shared(self, known: Values, other: Values) -> int:
+        """Count the identifying values of one of the given rows that another has too."""
+        columns = self._table.app.columns
+        return sum(
+            self._identifies(name, known.get(name)) for name in columns.keys() - differing(known, other, columns)
+        )
+
+    def _is_edit(self, column: str, old: Any, new: Any) -> bool:
+        """Return whether a text has kept most of itself, and more than it has in common with any other row's."""
+        if not (isinstance(old, str) and isinstance(new, str) and self._identifies(column, old)):
+            return False
+        others = (each for view in self._sample if isinstance(each := view.get(column), str) and each != old)
+        common = _common_ends(old, new)
+        enough = common >= max(_LEAST_COMMON, _KEPT_SHARE * min(len(old), len(new)))
+        return enough and all(_common_ends(each, new) < common for each in others)
 
     def _identifies(self, column: str, value: Any) -> bool:
         is_rare = abs(value) >= _LARGE if isinstance(value, int | float) else bool(value)
         return is_rare and self._counts[column, value] == 1 and value != self._table.checks.defaults.get(column)
+
+
+def _common_ends(one: str, other: str) -> int:
+    """Count the characters that two texts share at their beginning and their end, ignoring case."""
+    one, other = one.lower(), other.lower()
+    start = _common_start(one, other)
+    return start + _common_start(one[start:][::-1], other[start:][::-1])
+
+
+def _common_start(one: str, other: str) -> int:
+    return bisect_left(range(min(len(one), len(other))), True, key=lambda at: one[: at + 1] != other[: at + 1])
