@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from support.lan_mesh import eventually
 from support.quic import ALICE, BOB, CAROL, MESH, PATIENCE_S, cut_off, station
 from support.transport import TRANSPORT, IrohStation
 
@@ -41,8 +42,10 @@ async def on_both_transports():
 
 
 async def settled_on(route, *stations):
-    for each in stations:
-        await each.until(lambda each=each: [link.route for link in each.endpoint.links()] == [route])
+    async def holds():  # iroh may select its path after the handshake, and no callback reports that
+        return all([link.route for link in each.endpoint.links()] == [route] for each in stations)
+
+    await eventually(holds)
 
 
 async def test_a_lan_link_replaces_an_iroh_link():
