@@ -55,6 +55,7 @@ class Detail(msgspec.Struct, frozen=True):
     text: str = ""
     rival: bytes | None = None  # the key of the row that is shown instead, or of the second side's row in a cycle
     undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move
+    deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
 
 
 class FileConflict(NamedTuple):
@@ -79,6 +80,12 @@ def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any) -> None
     conflict_id = _id(tx, row, detail.kind, *identity)
     if not _select(tx, "id = ?", conflict_id):
         _save(tx, conflict_id, row, Status.OPEN, _INACTIVE, now_ms, detail)
+
+
+def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
+    """Copy a row that leaves the file into its open conflicts. The log may not have all of it when one is resolved."""
+    for each in _select(tx, "table_no = ? AND key = ? AND status = 'open' AND NOT active", *row):
+        save(tx, each._replace(detail=msgspec.structs.replace(each.detail, deleted_row=values)))
 
 
 def set_problem(

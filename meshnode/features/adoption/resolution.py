@@ -28,7 +28,8 @@ def resolve(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool)
     changes: list[LocalChange] = []
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
-        changes = write_version(workspace, row, value if detail.column is None else {detail.column: value})
+        cells = value if detail.column is None else {detail.column: value}
+        changes = write_version(workspace, row, cells, detail.deleted_row)
     elif detail.kind == file_conflicts.CYCLE:
         changes = cycles.undo_move(workspace, conflict, first=not prefer_first)
     elif base is None:
@@ -64,8 +65,13 @@ def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:
     return event_log.read_row(workspace.tx, context.next_position - 1)
 
 
-def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> list[LocalChange]:
-    """Return the changes that give a row these cells, bringing all of it back if it is deleted, or that delete it."""
+def write_version(
+    workspace: Workspace, row: RowId, cells: Values | None, deleted_row: Values | None = None
+) -> list[LocalChange]:
+    """Return the changes that give a row these cells, bringing all of it back if it is deleted, or that delete it.
+
+    `deleted_row` is the row as the file last had it.
+    """
     table = workspace.tables[row[0]]
     stored, base = store_rows.load(workspace.tx, table, row[1]), base_rows.get(workspace.tx, row)
     if stored is None:
@@ -76,6 +82,8 @@ def write_version(workspace: Workspace, row: RowId, cells: Values | None) -> lis
     carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
     cells = {name: value for name, value in {**carried, **cells}.items() if name in table.app.columns}
     if not stored.whole:
+        if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
+            base = BaseRow(deleted_row)  # the file has not shown the row since
         return repairs.restore_row(workspace, table, row[1], base, cells)
     names = {*differing(cells, stored.values, cells), *(base.outdated if base else ())}
     changed = {name: value for name, value in cells.items() if name in names}

@@ -48,6 +48,17 @@ async def overwrite_and_delete_of_an_edited_row(mesh):
     await mesh.execute(b, "DELETE FROM t0")
 
 
+async def delete_of_a_row_with_a_conflict_after_a_rebuild(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync", "cut", "rebuild")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+    await act(mesh, a, "sync")
+    await mesh.execute(b, "DELETE FROM t0")
+    await act(mesh, b, "sync", "compact")
+
+
 async def release_with_the_only_copy_of_a_value(mesh):
     await insert_over_a_hidden_row_of_the_same_device(mesh)
     await act(mesh, mesh.members[0], "sync", "release")
@@ -142,6 +153,7 @@ async def edit_of_a_reinserted_row(mesh):
         insert_over_a_hidden_row_of_the_same_device,
         edit_after_a_conflict_within_one_device,
         overwrite_and_delete_of_an_edited_row,
+        delete_of_a_row_with_a_conflict_after_a_rebuild,
         release_with_the_only_copy_of_a_value,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,

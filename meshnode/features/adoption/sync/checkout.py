@@ -103,6 +103,8 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
                 result.provisional.add(row)
             elif base.hidden and (before is None or before.hidden is not base.hidden):
                 result.hidden.append(row)
+        if base is None and before is not None and before.hidden is not Hidden.INCOMPLETE:
+            file_conflicts.keep_deleted_row(tx, row, before.values)
         if detail is not None or any_active:
             status = Status.RESOLVED if base is not None and base.hidden is Hidden.DUPLICATE else Status.OPEN
             file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)

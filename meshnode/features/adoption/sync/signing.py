@@ -113,6 +113,8 @@ def _settle(
         file_conflicts.keep_value(
             tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
         )
+    if base is not None and outcome.base is None:
+        file_conflicts.keep_deleted_row(tx, row, base.values)
     if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
         delete, *of_duplicates = outcome.changes
         moved = (row[0], base.unsigned.new_key)
