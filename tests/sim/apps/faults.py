@@ -13,9 +13,10 @@ from meshnode.features.adoption import file_conflicts, resolution
 from meshnode.features.adoption.file import checkout_schema, writer
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.sync import base_rows, checkout, signing, visibility
+from meshnode.features.adoption.sync import base_rows, checkout, references, signing
 from meshnode.features.adoption.sync.base_rows import Action
 from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.features.conflicts import resolution as cell_resolution
 from meshnode.model import event
 from meshnode.model.conflict import Status
 from meshnode.store.delivery import peers
@@ -59,12 +60,13 @@ def hidden_rows_recorded_as_resolved() -> Patch:
 
 
 def updates_not_checked_out() -> Patch:
-    """A checkout only inserts and deletes."""
-    return _around(
-        writer,
-        "write_edits",
-        lambda original, db, edits: original(db, [each for each in edits if not (each.before and each.after)]),
-    )
+    """A checkout leaves out the updates of the column `a`."""
+
+    def update(original, db, edit):
+        if edit.before.get("a") == edit.after.get("a"):
+            original(db, edit)
+
+    return _around(writer, "_update", update)
 
 
 def hidden_row_delays_checkout() -> Patch:
@@ -85,7 +87,7 @@ def column_taken_for_unique() -> Patch:
 
 def birth_tokens_ignored() -> Patch:
     """A child belongs to any row with its parent's id."""
-    return patch.object(visibility, "_with_token", lambda rows, *_: rows)
+    return patch.object(references, "decode", lambda *_: None)
 
 
 def versions_not_checked() -> Patch:
@@ -126,8 +128,8 @@ def start_writes_a_row() -> Patch:
 
 
 def resolving_writes_nothing() -> Patch:
-    """Resolving closes a conflict of an adopted file without writing the chosen side."""
-    return patch.object(resolution, "sign_now", lambda *_: None)
+    """Resolving closes a conflict about a cell without writing the chosen side."""
+    return patch.object(cell_resolution, "_changes", lambda *_: [])
 
 
 def background_task_raises() -> Patch:

@@ -37,6 +37,7 @@ async def collisions(mesh):
     await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v4')", "INSERT INTO t0 (tag, u) VALUES ('v5', 'x')")
     await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v6')", "INSERT INTO t0 (tag, u) VALUES ('v7', 'x')")
     await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v8', 3)", "INSERT INTO t0 (tag, w) VALUES ('v9', 2)")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v10' WHERE id = 1")
     await act(mesh, a, "sync", "migrate", "sync")
 
 
