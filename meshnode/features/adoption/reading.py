@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import count, islice
+from operator import length_hint
 from typing import Any, Final
 
 from meshnode.features.adoption import backups, questions
@@ -236,4 +237,4 @@ class FileReader:
 
 
 def _size(row: FileRow) -> int:
-    return sum(len(value) for value in (row.values or {}).values() if isinstance(value, str | bytes))
+    return sum(map(length_hint, (row.values or {}).values()))  # 0 for a number or a null

@@ -145,7 +145,8 @@ def same_after_conversion(one: Any, other: Any) -> bool:
 
 def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Sequence[str] | Mapping[str, Any]) -> list[str]:
     """Return the columns among `names` in which two rows differ. A missing column counts as null."""
-    return [name for name in names if not same_value(one.get(name), other.get(name))]
+    # `same_value`, without a call for each cell
+    return [name for name in names if (a := one.get(name)) != (b := other.get(name)) or type(a) is not type(b)]
 
 
 def _comparable(value: Any, collation: str) -> Any:

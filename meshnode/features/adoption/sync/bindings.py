@@ -62,6 +62,9 @@ class Binding(msgspec.Struct, frozen=True):
     rewritten_by: dict[str, list[bytes]] = {}  # the ids of the versions that rewrote each column
 
 
+_decode = msgspec.msgpack.Decoder(Binding).decode
+
+
 @dataclass(frozen=True)
 class BoundTable:
     """A table of the file, together with the replicated table that it shows."""
@@ -112,13 +115,13 @@ class BoundTable:
 def read_bindings(tx: Tx, file_no: int) -> dict[int, Binding]:
     """Return a file's bindings by table number."""
     found = tx.execute("SELECT table_no, binding FROM meshnode_file_tables WHERE file_no = ?", (file_no,))
-    return {no: msgspec.msgpack.decode(binding, type=Binding) for no, binding in found}
+    return {no: _decode(binding) for no, binding in found}
 
 
 def read_binding(tx: Tx, table_no: int) -> Binding:
     """Return a bound table's binding."""
     (binding,) = tx.execute("SELECT binding FROM meshnode_file_tables WHERE table_no = ?", (table_no,)).fetchone()
-    return msgspec.msgpack.decode(binding, type=Binding)
+    return _decode(binding)
 
 
 def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> None:

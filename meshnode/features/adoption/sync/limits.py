@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshnode.features.adoption.file.tables import Values
-from meshnode.limits import EVENT_BYTES, KIB, PAYLOAD_COLUMNS, VALUE_BYTES
+from meshnode.limits import EVENT_BYTES, KIB, NAME_BYTES, PAYLOAD_COLUMNS, VALUE_BYTES
 from meshnode.model.blobs import NAME_RULE, fits_reference, reference_in
 from meshnode.store.sqlite.database import UnreadableText
 
@@ -16,6 +16,7 @@ UNSYNCABLE: Final = "unsyncable"
 
 KEY_RULE: Final = "a key must be an integer, text or a blob of at most 512 KiB"
 _ROOM: Final = EVENT_BYTES - 4 * KIB  # for the key and the values
+_COLUMN_COST: Final = NAME_BYTES + 8  # the longest name, and the headers
 _REFERENCE_COST: Final = 512  # a column name and the longest reference
 
 
@@ -26,13 +27,15 @@ def is_valid_key(key: Sequence[Any]) -> bool:
 
 def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
     """Return why no event can carry a value, or an empty string."""
+    if value is None or type(value) is int:
+        return ""
     if isinstance(value, UnreadableText):
         return "its text is not UTF-8"
     if type(value) is float and not math.isfinite(value):
         return "it is infinite"
-    if _size(value) > VALUE_BYTES:
+    if (size := _size(value)) > VALUE_BYTES:
         return f"it exceeds the limit of {VALUE_BYTES} bytes for a value"
-    if not fits_reference(column) and _is_reference(value, _size(column) + _size(value) + key_bytes):
+    if not fits_reference(column) and _is_reference(value, _size(column) + size + key_bytes):
         return NAME_RULE
     return ""
 
@@ -42,6 +45,11 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
 
     Values that travel as blobs come first, so that the rest of the row waits for their content.
     """
+    values = columns.values()
+    whole = key_bytes + _COLUMN_COST * len(values) + size_of(values)
+    if whole <= _ROOM and len(values) <= PAYLOAD_COLUMNS and not any(map(reference_in, values)):
+        yield dict(columns)
+        return
     part: Values = {}
     rest = []
     for name, value in columns.items():
@@ -67,7 +75,7 @@ def _is_reference(value: Any, size: int) -> bool:
     return size > _ROOM or reference_in(value) is not None
 
 
-def size_of(values: Sequence[Any]) -> int:
+def size_of(values: Iterable[Any]) -> int:
     """Return the size of values in an event, without their headers."""
     return sum(map(_size, values))
 
