@@ -86,7 +86,7 @@ class Batch:
         self._watermarks = WatermarkTracker(context, tx, whole or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = bool(tx.adopted) and not captured
-        detector = ConflictDetector(context, tx, local=peer is None)
+        detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
         self.rows = Materializer(
             context, tx, states_only=states_only, local=peer is None and not states_only, detector=detector
         )

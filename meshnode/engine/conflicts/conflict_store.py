@@ -100,6 +100,11 @@ def mark_certain(tx: Tx, conflict_id: bytes) -> None:
     _change(tx, conflict_id, "certain = 1")
 
 
+def mark_changed(tx: Tx, conflict_id: bytes) -> None:
+    """Tell subscribers that a conflict's row has changed."""
+    tx.execute("UPDATE meshnode_conflicts SET change = ? WHERE id = ?", (_next_change(tx), conflict_id))
+
+
 def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
     """Return a row's watched conflicts."""
     return _select(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)

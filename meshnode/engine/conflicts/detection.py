@@ -36,10 +36,11 @@ class _WatchedRows(Cache):
 class ConflictDetector:
     """Collects a batch's candidate rows. `finish` examines them once the batch is in the log."""
 
-    def __init__(self, context: Context, tx: Tx, *, local: bool) -> None:
+    def __init__(self, context: Context, tx: Tx, *, local: bool, captured: bool = False) -> None:
         self._context = context
         self._tx = tx
         self._local = local  # whether the batch was written on this device
+        self._from_api = local and not captured
         self._own = context.site
         self._watched = context.cache(_WatchedRows)
         self._rows: list[tuple[TableEntry, bytes, RowState, Applied]] = []
@@ -81,7 +82,10 @@ class ConflictDetector:
         assert entry.no is not None
         contested = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
-        row = RowConflicts(self._context, self._tx, entry, key_bytes, before, known, evidence, local=self._local)
+        may_be_sql = entry.no in self._context.adopted and not self._from_api
+        row = RowConflicts(
+            self._context, self._tx, entry, key_bytes, before, known, evidence, local=self._local, may_be_sql=may_be_sql
+        )
         for rank, columns in applied:
             row.add_event(rank, columns)
         self._keep(entry, key_bytes, row)
@@ -91,6 +95,8 @@ class ConflictDetector:
             self._store(entry, key_bytes, found)
         for site in row.overflow:
             self._drop(self._context.sites.number(self._tx, site))
+        for conflict in row.outlasting:
+            conflict_store.mark_changed(self._tx, conflict.id)
         for conflict, reason in row.ended:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
 

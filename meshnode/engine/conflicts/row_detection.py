@@ -5,6 +5,7 @@
   delete's is None.
 - A later event by the other author, still concurrent with ours, replaces that author's earlier event.
 - An event whose author had seen both sides closes the conflict. This includes every local write.
+- But an application has only seen the winner. If its write may be SQL in an adopted file, that must restore the loser.
 - An event that arrives after the write that replaced it is history, and does not conflict.
 - Equal values do not conflict. The pair is still stored, because the other author's next write may differ.
 - A release without blobs never shows a large value or an attachment, so overwriting or deleting one may conflict.
@@ -21,7 +22,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, has_reference, same_value
+from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, Status, WrittenValue, has_reference, same_value
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
@@ -52,7 +53,7 @@ class DetectedConflict:
     closed_reason: str | None = None  # the reason, if it was closed within the batch
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Pair:
     """A watched conflict, either stored or detected in this batch."""
 
@@ -77,9 +78,11 @@ class RowConflicts:
         evidence: Concurrency,
         *,
         local: bool,
+        may_be_sql: bool,
     ) -> None:
         self.found: list[DetectedConflict] = []
         self.ended: list[tuple[Conflict, str]] = []
+        self.outlasting: list[Conflict] = []  # still open after a write that replaced the winner
         self.overflow: list[bytes] = []  # the remote site of each conflict over the limit
         self._context = context
         self._tx = tx
@@ -89,6 +92,7 @@ class RowConflicts:
         self._evidence = evidence
         self._own = context.site
         self._local = local
+        self._may_be_sql = may_be_sql
         self._pairs: dict[str | None, list[_Pair]] = {}
         for each in known:
             ours = lookup_side(tx, context.sites, each.ours, each.column)
@@ -192,7 +196,7 @@ class RowConflicts:
         site = rank[SITE_OF_RANK]
         if site == self._own:
             if self._local:
-                self._end(pair, WRITTEN_HERE)
+                self._supersede(pair, columns, WRITTEN_HERE)
             return
         if site == pair.theirs.site and rank <= pair.theirs.rank:
             return
@@ -201,9 +205,28 @@ class RowConflicts:
             relation = Relation.UNKNOWN if relation is Relation.SEQUENTIAL else relation
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
-                self._end(pair, OVERWRITTEN)
+                self._supersede(pair, columns, OVERWRITTEN)
         elif relation is not None and site == pair.theirs.site:
             self._continue(pair, rank, columns, relation)
+
+    def _supersede(self, pair: _Pair, columns: Columns | None, reason: str) -> None:
+        """Close a conflict after a write from a store that had both sides, unless that would drop an unseen value."""
+        stored = pair.stored
+        is_open = stored.status is Status.OPEN if isinstance(stored, Conflict) else not stored.agreed
+        if not (self._may_be_sql and is_open) or self._restores_loser(pair, columns or {}):
+            self._end(pair, reason)
+        elif isinstance(stored, Conflict):
+            self.outlasting.append(stored)
+
+    def _restores_loser(self, pair: _Pair, columns: Columns) -> bool:
+        loser = min(pair.ours, pair.theirs, key=lambda side: side.rank)
+        if not loser.kept:
+            loser = lookup_side(self._tx, self._context.sites, loser, pair.column)
+        cells = loser.value if pair.column is None else {pair.column: loser.value}
+        if not isinstance(cells, dict):
+            return loser.kept  # a delete has no value to lose
+        # An insert leaves out its nulls.
+        return loser.kept and bool(columns) and all(same_value(each, columns.get(name)) for name, each in cells.items())
 
     def _continue(self, pair: _Pair, rank: Rank, columns: Columns | None, relation: Relation) -> None:
         """Replace a conflict after the other author wrote again without having seen our event."""
@@ -213,7 +236,7 @@ class RowConflicts:
             return
         value: WrittenValue = None if columns is None else dict(columns) if column is None else columns[column]
         if columns is None and column is not None:  # a delete turns it into a conflict on the row
-            if on_row := [each.stored for each in self._pairs.get(None, ()) if each.theirs.rank == rank]:
+            if on_row := [each for each in self._pairs.get(None, ()) if each.theirs.rank == rank]:
                 _include(on_row[0], column, ours)
                 self._end(pair, CONTINUED)
                 return
@@ -263,11 +286,11 @@ class RowConflicts:
             pair.stored.closed_reason = reason
 
 
-def _include(on_row: Conflict | DetectedConflict, column: str, ours: Side) -> None:
+def _include(on_row: _Pair, column: str, ours: Side) -> None:
     """Add our value to a new conflict with a delete, which so far has only the cells that we had won."""
-    if isinstance(on_row, DetectedConflict) and isinstance(on_row.ours.value, dict) and ours.kept:
+    if isinstance(on_row.stored, DetectedConflict) and isinstance(on_row.ours.value, dict) and ours.kept:
         assert not isinstance(ours.value, dict)
-        on_row.ours = replace(on_row.ours, value={column: ours.value, **on_row.ours.value})
+        on_row.ours = on_row.stored.ours = replace(on_row.ours, value={column: ours.value, **on_row.ours.value})
 
 
 def _one(column: str, value: WrittenValue) -> WrittenValue:

@@ -80,7 +80,7 @@ def write_version(
         return [table.change(stored.values, None)] if stored.state.exists else []
     renamed = workspace.bindings[table.no].renamed
     carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
-    cells = {name: value for name, value in {**carried, **cells}.items() if name in table.app.columns}
+    cells = {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
     if not stored.whole:
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since

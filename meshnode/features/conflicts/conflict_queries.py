@@ -295,6 +295,14 @@ def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
     )
 
 
+def _has_cells(tx: Tx, sites: SiteNumbers, state: RowState, write: Side) -> bool:
+    """Return whether a row has the values of a write, as far as the log can tell."""
+    cells = write.value if isinstance(write.value, dict) else {}
+    ranks = {name: state.columns[name] for name in cells.keys() & state.columns.keys()}
+    current = dict.fromkeys(cells.keys() - ranks.keys()) | lookup_values(tx, sites, ranks)
+    return all(same_value(value, cells[name]) for name, value in current.items())
+
+
 def visible_side(
     tx: Tx, sites: SiteNumbers, row: RowId, column: str | None, ours: Side, theirs: Side
 ) -> tuple[str, Any]:
@@ -305,6 +313,9 @@ def visible_side(
     stored = row_states.load(tx, row[0], [row[1]]).get(row[1])
     state = RowState() if stored is None else stored[0]
     if column is None:
+        write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
+        if state.exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):
+            return "neither", None  # the key was inserted again
         who = "ours" if ours.is_write is state.exists else "theirs" if theirs.is_write is state.exists else "neither"
         return who, None
     winner = state.columns.get(column)

@@ -66,6 +66,16 @@ def preferred_side(context: Context, tx: Tx, conflict_id: bytes, site: bytes) ->
     return conflict, preferred
 
 
+def written_cells(context: Context, tx: Tx, conflict: Conflict, side: Side) -> dict[str, Cell] | None:
+    """Return the cells that one side wrote, or None for a delete."""
+    if conflict.column is None:
+        return side.value if isinstance(side.value, dict) else None
+    assert not isinstance(side.value, dict)
+    # A foreign key comes with the cell that says which row it meant, because another may have that id by now.
+    parent = lookup_values(tx, context.sites, {parent_name([conflict.column]): side.rank})
+    return {conflict.column: side.value, **parent}
+
+
 def mark_resolved(tx: Tx, conflict: Conflict, site: bytes) -> None:
     """Close a conflict in this site's favor."""
     conflict_store.resolve(tx, conflict.id, f"what {short_text(site)} wrote was preferred here")
@@ -99,12 +109,7 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     entry = context.tables.numbered(tx, conflict.table_no)
     key: Any = cbor.decode_untrusted(conflict.key_bytes)
     state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
-    wanted: Mapping[str, Cell] | None
-    if conflict.column is not None:
-        assert not isinstance(preferred.value, dict)
-        wanted = {conflict.column: preferred.value, **_parent_cells(context, tx, conflict.column, preferred)}
-    else:
-        wanted = preferred.value if isinstance(preferred.value, dict) else None
+    wanted = written_cells(context, tx, conflict, preferred)
     if wanted is None:
         return [LocalChange(entry.schema, entry.name, key, None)] if state.exists else []
     _, table = require_table(context, tx, entry.schema, entry.name)
@@ -120,11 +125,6 @@ def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> l
     if all(name in there and same_value(there[name], value) for name, value in wanted.items()):
         return []
     return [LocalChange(entry.schema, entry.name, key, wanted)]
-
-
-def _parent_cells(context: Context, tx: Tx, column: str, side: Side) -> dict[str, Cell]:
-    """Return the cell that says which row a foreign key meant, because another may have that id by now."""
-    return lookup_values(tx, context.sites, {parent_name([column]): side.rank})
 
 
 def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowState, *, lacks_columns: bool) -> None:

@@ -13,7 +13,6 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts, resolution
-from meshnode.features.adoption.file.tables import Values
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
@@ -28,7 +27,14 @@ from meshnode.features.conflicts.conflict_queries import (
     stored_conflicts,
     visible_side,
 )
-from meshnode.features.conflicts.resolution import acknowledge, mark_resolved, not_a_party, preferred_side, resolve
+from meshnode.features.conflicts.resolution import (
+    acknowledge,
+    mark_resolved,
+    not_a_party,
+    preferred_side,
+    resolve,
+    written_cells,
+)
 from meshnode.model.conflict import ID_BYTES, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
@@ -39,7 +45,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import queries, whole_rows
+from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.value_lookup import lookup_side
 
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
@@ -121,15 +127,16 @@ def _has_first_won(tx: Tx, found: FileConflict) -> bool:
 
 
 def _needs_file(tx: Tx, conflict: Conflict) -> bool:
-    return conflict.column is None or conflict.column in read_binding(tx, conflict.table_no).renamed.values()
+    state = row_states.get(tx, conflict.table_no, conflict.key_bytes)
+    if conflict.column is None or (state is not None and state.tombstone is not None):
+        return True
+    return conflict.column in read_binding(tx, conflict.table_no).renamed.values()
 
 
 def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
     """Resolve as the file has the row: whole, even if a delete took it, and under its columns' present names."""
     conflict, preferred = preferred_side(workspace.context, workspace.tx, conflict_id, site)
-    cells: Values | None = preferred.value if isinstance(preferred.value, dict) else None
-    if conflict.column is not None:
-        cells = {conflict.column: preferred.value}
+    cells = written_cells(workspace.context, workspace.tx, conflict, preferred)
     event = resolution.sign_now(
         workspace, resolution.write_version(workspace, (conflict.table_no, conflict.key_bytes), cells)
     )

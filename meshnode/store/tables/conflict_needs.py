@@ -69,10 +69,11 @@ class ConflictNeeds:
         """Return whether resolving a conflict may bring back a row, with the values that a delete took from it."""
         if any(each.column is None for each in self._conflicts.get(row, ())):
             return True
-        if not self._conflicts or row[0] not in self._adopted:
+        if not self._conflicts or (row not in self._conflicts and row[0] not in self._adopted):
             return False
         state = row_states.get(self._tx, *row)
-        return state is not None and state.tombstone is not None and row in self._with_parents
+        is_deleted = state is not None and state.tombstone is not None
+        return is_deleted and (row in self._conflicts or row in self._with_parents)
 
     def events(self, row: RowId) -> set[Rank]:
         """Return the ranks of a row's events that must stay in the log, even if they are superseded."""
@@ -99,7 +100,7 @@ class ConflictNeeds:
             for value in lookup_values(self._tx, self._sites, {each.column: rank}).values()
         ]
         on_row = [each for each in conflicts if each.column is None]
-        if on_row or (row not in self._conflicts and self.restores(row)):
+        if on_row or ((conflicts or row not in self._conflicts) and self.restores(row)):
             events, sides = self._log(row), {rank for each in on_row for rank in each.sides}
             values += [value for event in events if event.rank in sides for value in (event.columns or {}).values()]
             values += undeleted(events).values()
@@ -138,5 +139,4 @@ class ConflictNeeds:
 
     @cached_property
     def _with_parents(self) -> set[RowId]:
-        rows = (row for row, found in self._conflicts.items() if any(each.column is None for each in found))
-        return with_deleted_parents(self._tx, rows)
+        return with_deleted_parents(self._tx, [row for row in self._conflicts if self.restores(row)])

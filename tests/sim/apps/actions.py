@@ -136,7 +136,11 @@ async def join(mesh: Mesh, _device: Device, _chance: Chance) -> None:
 
 
 async def carry_bundle(mesh: Mesh, device: Device, chance: Chance) -> None:
-    other, bundle = chance.pick([each for each in mesh.members if each is not device]), mesh.folder / "bundle"
+    await send_bundle(mesh, device, chance.pick([each for each in mesh.members if each is not device]))
+
+
+async def send_bundle(mesh: Mesh, device: Device, other: Device) -> None:
+    bundle = mesh.folder / "bundle"
     await device.start()
     await other.start()
     async for _ in device.node.export_events(bundle, force=True):

@@ -9,28 +9,20 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from meshnode.api.views.conflicts import ConflictView
-from meshnode.engine.conflicts.row_detection import CONTINUED, OVERWRITTEN, WRITTEN_HERE
+from meshnode.engine.conflicts.row_detection import CONTINUED
 from meshnode.features.adoption.sync.repairs import MissingValuesError
-from sim.apps.history import ABSENT, Change, identity
+from sim.apps.history import Change
 from sim.apps.mesh import Finding, Mesh
 
-BY_LATER_WRITE: Final = (OVERWRITTEN, WRITTEN_HERE)
 DROP_HISTORY: Final = ("compacts", "evicts", "evicts all", "sleeps for days")
 LOSE_STORE: Final = ("rebuilds", "restores its home", "restores home and file")
 
 
-def conflict_closed_by_later_write(mesh: Mesh, finding: Finding) -> bool:
-    """SQL that replaces a conflict's winner counts as having seen the loser, which the application never showed.
-
-    If a third device's write reaches the two authors first, they do not record the conflict at all.
-    """
-    if finding.checker != "nothing_lost":
+def conflict_hidden_by_a_third_write(mesh: Mesh, finding: Finding) -> bool:
+    """If a third device's write reaches two authors before they have each other's, they record no conflict."""
+    if finding.checker != "nothing_lost" or finding.closed:
         return False
     _, loser, later = mesh.history.changes_around(finding.write)
-    if finding.closed:
-        ended = (each for each in finding.closed if each.reason in BY_LATER_WRITE)
-        return any(_is_third_write(change, loser, conflict) for conflict in ended for change in later)
     overwrites = (each for each in later if each.cell == loser.cell and not _has_seen(loser, each.previous))
     return any(each.device not in (loser.device, each.previous.device) for each in overwrites)
 
@@ -67,15 +59,6 @@ def _kind(finding: Finding) -> str:
     return "" if finding.conflict is None else finding.conflict.kind
 
 
-def _is_third_write(change: Change, loser: Change, conflict: ConflictView) -> bool:
-    """Return whether a change is to the cell or row of a conflict, and is neither of its sides."""
-    sides = (conflict.ours.value, conflict.theirs.value)
-    if conflict.column is not None:
-        return change.cell == loser.cell and change.value not in map(identity, sides)
-    edit = next(each for each in sides if each is not None)
-    return change.value is not ABSENT and change.value not in map(identity, edit.values()) and change.step != loser.step
-
-
 def _has_seen(change: Change, other: Change | None) -> bool:
     """Return whether the other change led to what the author of this one was looking at."""
     while change.previous is not other and change.previous is not None:
@@ -92,7 +75,7 @@ def _did(mesh: Mesh, *actions: str, devices: Collection[str] = (), since: int = 
 
 
 KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
-    conflict_closed_by_later_write,
+    conflict_hidden_by_a_third_write,
     conflict_lost_with_the_store,
     deleted_row_lacks_values,
     rows_duplicated_after_losing_the_store,

@@ -1,7 +1,10 @@
 """A short history for each expected failure. When one is fixed, delete it from `known.py` and assert that it passes."""
 
+import asyncio
+
 import pytest
 
+from sim.apps.actions import send_bundle
 from sim.apps.known import KNOWN
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import act, play
@@ -9,7 +12,25 @@ from sim.apps.scenarios import act, play
 pytestmark = pytest.mark.slow
 
 
-async def conflict_closed_by_later_write(mesh):
+async def conflict_hidden_by_a_third_write(mesh):
+    a, b, c = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await asyncio.sleep(2)
+    mesh.cut(a)
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+    await b.flush()
+    await send_bundle(mesh, b, c)
+    await c.flush()
+    await mesh.execute(c, "UPDATE t0 SET a = 'v4'")
+    await mesh.connect([a, c])
+    await asyncio.sleep(70)  # longer than the dial backoff
+    await act(mesh, c, "compact")
+    await act(mesh, a, "compact")
+
+
+async def winner_replaced_in_the_file(mesh):
     a, b, _ = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
     await act(mesh, a, "sync", "cut")
@@ -17,6 +38,26 @@ async def conflict_closed_by_later_write(mesh):
     await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
     await act(mesh, a, "sync")
     await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+
+
+async def row_of_a_conflict_deleted_in_the_file(mesh):
+    await winner_replaced_in_the_file(mesh)
+    await act(mesh, mesh.members[0], "sync")
+    await mesh.execute(mesh.members[2], "DELETE FROM t0")
+    for device in mesh.members:
+        await act(mesh, device, "sync", "compact")
+
+
+async def key_changed_after_an_unseen_edit(mesh):
+    a, b, _ = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await a.flush()
+    await mesh.execute(a, "UPDATE t0 SET b = 'v3'")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+    await b.flush()
+    await mesh.execute(b, "UPDATE t0 SET id = 2")
 
 
 async def conflict_lost_with_the_store(mesh):
@@ -87,7 +128,14 @@ def test_the_failure_still_occurs(name):
 
 @pytest.mark.parametrize(
     "script",
-    [rebuild_after_peers_dropped_an_own_write, conflict_with_content_that_peers_replaced, row_duplicated_after_release],
+    [
+        winner_replaced_in_the_file,
+        row_of_a_conflict_deleted_in_the_file,
+        key_changed_after_an_unseen_edit,
+        rebuild_after_peers_dropped_an_own_write,
+        conflict_with_content_that_peers_replaced,
+        row_duplicated_after_release,
+    ],
 )
 def test_a_history_that_once_failed_passes(script):
     outcome = play(script, devices=3)

@@ -20,7 +20,6 @@ GROUPS = (range(1, 13), range(13, 25))  # each is one test, so that two workers 
 # The number of a group's seeds in which an excuse or an expected failure may occur. One that spreads may hide a fault.
 RARELY = 3
 ALLOWED = {
-    "conflict_closed_by_later_write": 10,
     "another row has the id of the parent": 5,
     "another conflict hides the chosen side": 7,
     "the parent's conflict comes first": 5,

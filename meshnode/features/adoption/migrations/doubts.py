@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, same_value
 from meshnode.features.adoption.file_conflicts import Version
@@ -34,6 +35,7 @@ class Doubt(NamedTuple):
     contests: bool = False  # `ours` is in the file, and may replace `theirs`
     before: Any = None  # what the file had in the cell before
     exact: bool = False  # both values came with migrations, and the node saw this one run
+    replaces: bytes | None = None  # the ID of the engine's conflict that this one continues
 
 
 def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChange]:
@@ -60,6 +62,8 @@ def _settle(workspace: Workspace, table: BoundTable, doubt: Doubt, events: Seque
         if replaces or history.is_later_edit(doubt):
             yield table.change(events[-1].key or {}, {doubt.column: doubt.ours.value})
             harmless = replaces
+    if doubt.replaces is not None:
+        conflict_store.resolve(workspace.tx, doubt.replaces, "a migration converted the winning value")
     if not harmless:
         file_conflicts.keep_value(workspace.tx, doubt.row, doubt.column, doubt.ours, doubt.theirs, workspace.now_ms)
 

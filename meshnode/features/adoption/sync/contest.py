@@ -183,12 +183,12 @@ class Contest:
         return any(each.theirs.rank == rank for each in self._open_conflicts(name))
 
     def _keep_open_conflicts(self, name: str) -> None:
-        """Record a cell's undecided conflicts again, because the engine ends them when the cell is written."""
+        """Record a cell's undecided conflicts again, with the converted value as their winner."""
         for each in self._open_conflicts(name):
             loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
             if each.certain and not self._provenance.is_generated(name, loser.rank, loser.value):
                 versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.own.get(name))
-                self._losers.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}))
+                self._losers.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}, replaces=each.id))
 
     def _open_conflicts(self, name: str) -> list[Conflict]:
         found = conflict_store.watched(self._tx, *self._row)
