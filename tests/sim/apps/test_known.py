@@ -27,7 +27,9 @@ async def conflict_hidden_by_a_third_write(mesh):
     await mesh.connect([a, c])
     await asyncio.sleep(70)  # longer than the dial backoff
     await act(mesh, c, "compact")
-    await act(mesh, a, "compact")
+    mesh.cut(a)
+    await mesh.connect([b, c])
+    await asyncio.sleep(70)
 
 
 async def winner_replaced_in_the_file(mesh):
