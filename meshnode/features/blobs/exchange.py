@@ -125,7 +125,7 @@ class BlobExchange:
         """Record which blobs no connected peer can supply. Return whether any are still wanted."""
         wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem is not Problem.LOST]
         await self._mark_lost([each for each in wanted if each.problem])
-        hopeful = [each.blob for each in wanted if not each.problem]
+        hopeful = [each.blob for each in wanted if each.problem is not Problem.UNAVAILABLE]
         now = asyncio.get_running_loop().time()
         self._sourceless = {
             blob: self._sourceless.get(blob, now)
