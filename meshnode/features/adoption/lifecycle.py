@@ -35,7 +35,7 @@ from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, pending_rows
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState, Missing
 from meshnode.store.tables.definition import quote
 
@@ -211,6 +211,8 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
         names, state = [], FileState(released=True, released_ms=context.env.wall_ms(), released_schema=checksum)
         if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
             state.released_mark = setup.new_mark(context.env.random_bytes(4))  # a paused file is no copy of the mesh's
+        is_behind = bool(file.state.waiting) or pending_rows.exist(tx, file.no)
+        state.released_position = 0 if is_behind else context.next_position
         for no, binding in bindings.read_bindings(tx, file.no).items():
             if binding.name not in file.options.created:
                 names.append(context.tables.numbered(tx, no).text)
@@ -343,7 +345,8 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
     if mesh_id in (file.store_mesh, file.stamp_mesh):
         state.existing, state.awaits_peer = Existing.COPY, True
     elif released is not None and file.has_mark:
-        state.existing, state.released_ms = Existing.EDITED, released.state.released_ms
+        state.existing = Existing.EDITED
+        state.released_ms, state.released_position = released.state.released_ms, released.state.released_position
     elif released is not None:
         state.existing = Existing.UNIDENTIFIED
 

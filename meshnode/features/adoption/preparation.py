@@ -217,6 +217,7 @@ class Preparation:
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
             state.modified_ms = state.released_ms = 0
+            state.released_position = None
             state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
         state.position, state.note = session.next_position(workspace, known), None

@@ -74,7 +74,7 @@ class FileReader:
             state.note, state.recount = newest, recount
             if Scan.MATCH in scans.values():
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
-                state.note_before_match = None
+                state.note_before_match = state.released_position = None
 
         if migration is None:
             session.postponed.append(finish)

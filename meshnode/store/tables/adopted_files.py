@@ -133,6 +133,7 @@ class FileState(msgspec.Struct, kw_only=True):
     missing: Missing = Missing.ASK
     released: bool = False
     released_ms: int = 0
+    released_position: int | None = None  # the file had shown the log up to here; an earlier release did not record it
     released_mark: int = 0  # the schema cookie that `release` gave the file, by which it is recognized
     released_schema: int = 0  # a checksum of its schema at that time
     problem: str = ""  # why the file is paused, for the user

@@ -59,6 +59,45 @@ async def delete_of_a_row_with_a_conflict_after_a_rebuild(mesh):
     await act(mesh, b, "sync", "compact")
 
 
+async def two_released_files_use_one_id(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut", "release")
+    await mesh.execute(a, "INSERT INTO t0 (tag, a) VALUES ('v2', 'v3')")
+    await act(mesh, a, "release")
+    await asyncio.sleep(2)
+    await act(mesh, b, "release")
+    await mesh.execute(b, "INSERT INTO t0 (tag, b) VALUES ('v4', 'v5')")
+    await mesh.connect([a, b])
+    await asyncio.sleep(70)  # longer than the dial backoff
+    await act(mesh, b, "release", "sync")
+    assert [row["tag"] for row in mesh.rows(b)["t0"]] == ["v1", "v2", "v4"]
+
+
+async def released_file_edits_a_cell_with_an_edit_on_its_way(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v2'")
+    await asyncio.sleep(1)
+    await act(mesh, a, "release")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
+    await mesh.connect([a, b])
+    await asyncio.sleep(70)  # longer than the dial backoff
+
+
+async def migration_converts_an_edit_that_is_in_conflict(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, b, "sync", "cut")
+    await mesh.execute(b, f"UPDATE t0 SET price = {mesh.history.issue(500)}")
+    await mesh.execute(a, f"UPDATE t0 SET price = {mesh.history.issue(800)}")
+    await asyncio.sleep(3)
+    await act(mesh, a, "migrate")
+    await mesh.connect([a, b])
+    await asyncio.sleep(70)
+
+
 async def release_with_the_only_copy_of_a_value(mesh):
     await insert_over_a_hidden_row_of_the_same_device(mesh)
     await act(mesh, mesh.members[0], "sync", "release")
@@ -172,6 +211,8 @@ def test_a_history_with_text_keys_passes(script):
         late_bundle_that_asks_for_a_large_value,
         last_row_deleted_while_a_rebuilt_store_waits,
         orphan_whose_parent_would_be_hidden,
+        two_released_files_use_one_id,
+        released_file_edits_a_cell_with_an_edit_on_its_way,
         revert_of_an_id_whose_other_row_waits_for_a_migration,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,
@@ -179,4 +220,9 @@ def test_a_history_with_text_keys_passes(script):
 )
 def test_a_history_with_integer_keys_passes(script):
     outcome = play(script)
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
+def test_a_converted_edit_stays_in_its_conflict():
+    outcome = play(migration_converts_an_edit_that_is_in_conflict, "migrations")
     assert (outcome.findings, outcome.known) == ([], set())

@@ -64,7 +64,7 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
         ours = editor != workspace.context.site
         theirs = not ours
     elif column in provenance.rewritten:
-        if theirs and _may_be_stale_rewrite(workspace, conflict):
+        if theirs and _converts_unseen_edit(workspace, conflict):
             return []
     elif column and ours != theirs and _filler_may_be_computed(workspace, conflict, stored, is_ours=ours):
         return []
@@ -98,10 +98,10 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     return next((each.site for each in edits), None)
 
 
-def _may_be_stale_rewrite(workspace: Workspace, conflict: Conflict) -> bool:
-    """Return whether our value may come from a migration that missed an edit, which the other side has converted."""
+def _converts_unseen_edit(workspace: Workspace, conflict: Conflict) -> bool:
+    """Return whether the other side's migration may have started from an edit that we had not seen when we wrote."""
     provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
-    return provenance.came_with_migration(conflict.ours.rank) and any(
+    return any(
         position > conflict.position and not provenance.is_generated(column, event.rank, event.columns[column])
         for position, event in event_log.of_row(workspace.tx, conflict.table_no, conflict.key_bytes)
         if event.columns and column in event.columns and event.rank < conflict.theirs.rank

@@ -29,7 +29,8 @@ from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
-from meshnode.store.log import gaps, history_gaps, removed_ranges
+from meshnode.model.hlc import Rank
+from meshnode.store.log import event_log, gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.definition import quote
@@ -109,7 +110,7 @@ class Matcher:
                 if written_ms(stored.newest([name])) <= had_ms and not _has_had(events, name, base.view.get(name))
             ]
             unproven = [name for name in base.unsigned.unproven if name not in written]
-            seen = [name for name in written if written_ms(stored.newest([name])) <= self._synced_ms]
+            seen = [name for name in written if self._has_shown(workspace, stored.newest([name]))]
             values = {**base.values, **{name: stored.values.get(name) for name in seen}}  # others become conflicts
             kept = {**base.kept, **{name: base.own.get(name) for name in written}}
             nulls = [name for name in base.unsigned.nulls if name not in seen]
@@ -123,6 +124,12 @@ class Matcher:
             " AND key NOT IN (SELECT key FROM meshnode_base WHERE table_no = ?)",
             (table.no, table.no),
         )
+
+    def _has_shown(self, workspace: Workspace, rank: Rank) -> bool:
+        """Return whether the file has shown a write. One from before its last checkout may have arrived after it."""
+        end = self._state.released_position
+        arrived_later = end is not None and any(each >= end for each in event_log.positions_of(workspace.tx, [rank]))
+        return written_ms(rank) <= self._synced_ms and not arrived_later
 
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
         """Return whether the noted writes are events already. Their notes stay in the file until a checkout."""
@@ -230,7 +237,11 @@ class Matcher:
         token = token_keys.birth_token(inserted_ms, _encode(hashed)) if inserted_ms else hashed
         if not keys:
             return {column: own[column], token_column: token}
-        candidates = [key for key, _ in same if not self._is_other_row(key[token_column], inserted_ms)]
+        candidates = [
+            key
+            for key, _ in same
+            if not (self._is_other_row(key[token_column], inserted_ms) or self._arrived_after_release(workspace, key))
+        ]
         if existing is Existing.UNIDENTIFIED and not candidates:  # it may be a later copy than its lack of traces says
             candidates = [key for key, _ in same if self._shared_values(workspace, own, key) == len(table.app.columns)]
         if not inserted_ms and existing is Existing.ASK:
@@ -259,6 +270,13 @@ class Matcher:
         if inserted_ms is None:
             return self._state.pristine and born_ms > self._state.released_ms
         return born_ms != inserted_ms and born_ms >= self._synced_ms
+
+    def _arrived_after_release(self, workspace: Workspace, key: Values) -> bool:
+        """Return whether the store first heard of a row after the file was released, so that the file cannot have it."""
+        if not (end := self._state.released_position):
+            return False
+        events = event_log.of_row(workspace.tx, self._table.no, self._table.encode_key(key))
+        return bool(events) and all(position >= end for position, _ in events)
 
     def _by_unique_value(self, workspace: Workspace, own: Values) -> Values | None:
         """Return the key of the store's row that has one of this row's unique values, or None."""
