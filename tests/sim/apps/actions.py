@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 
 import meshnode
+from meshnode import Attachment
 from meshnode.errors import BusyError, NoRoomError, NotFoundError, UsageError
 from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
@@ -100,7 +101,8 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
     for each in mesh.members:
         with each.connect() as db:
             versions.add(version_of(db))
-    if len(versions) == 1 and all(each.is_adopted and not each.is_full for each in mesh.members):
+    if versions == {mesh.newest_version} and all(each.is_adopted and not each.is_full for each in mesh.members):
+        await _attach_again(mesh)
         await check(mesh, QUICK)
         mesh.synced_ms, mesh.synced_step = mesh.now_ms, mesh.history.step
     else:
@@ -225,12 +227,22 @@ async def rebuild(mesh: Mesh, device: Device, _chance: Chance) -> None:
 def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> None:
     """Record what the device did since both its backup and the last `wait`, unless its file still shows that."""
     safe_step, shown = max(backup_step, mesh.synced_step), mesh.view(device)
-    for each in mesh.history.writes.values():
+    for value, each in mesh.history.writes.items():
         written = each.device == device.name and each.step > safe_step and each not in shown
         each.at_risk |= written or any(name == device.name and step > safe_step for name, step in each.replaced)
+        if each.device == device.name and each.step > safe_step and str(value).startswith("meshnode-attachment:"):
+            device.lost_attachments.append(Attachment.parse(value).name)
     for each in shown:
         each.outlived_stores.add(device.name)
     mesh.did(device, action)
+
+
+async def _attach_again(mesh: Mesh) -> None:
+    """Add the attachments again whose only copy may have been on a lost disk. `wait` rightly fails without them."""
+    for device in mesh.members:
+        while device.lost_attachments:
+            name = device.lost_attachments.pop()
+            await device.node.add_attachment(name.encode(), name=name)
 
 
 async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
@@ -304,3 +316,4 @@ async def heal(mesh: Mesh) -> None:
             mesh.did(device, "adopts again")
         while mesh.has("migrations") and await mesh.migrate(device):
             pass
+    await _attach_again(mesh)

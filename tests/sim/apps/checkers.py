@@ -60,7 +60,8 @@ async def nothing_lost(state: State) -> Findings:
         if write.at_risk:
             state.excuse("only on a lost disk")
         else:
-            closed = (each for each in state.every_conflict() if write in state.mesh.history.in_conflict(each))
+            about_values = (each for each in state.every_conflict() if each.kind not in HIDING)
+            closed = (each for each in about_values if write in state.mesh.history.in_conflict(each))
             yield Finding(f"{write}, is neither shown nor in an open conflict", write, closed=tuple(closed))
 
 

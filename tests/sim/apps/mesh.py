@@ -19,6 +19,7 @@ from sim.apps.device import Device
 from sim.apps.history import History, Rows, View, Write
 from sim.apps.plan import Plan
 from sim.apps.sandbox import Sandbox
+from sim.apps.schema import version_of
 
 GLANCE_S = 3  # the timeout of one `wait`
 WAIT_S = 150  # longer than the dial backoff, and the minute before a peer restarts its stream
@@ -51,6 +52,7 @@ class Mesh:
         self.cuts: set[frozenset[Device]] = set()
         self.synced_ms = 0  # when `wait` last succeeded on every device, or 0 if one has joined since
         self.synced_step = -1
+        self.newest_version = 0  # rows that were written at it wait, even if every file is older again
         self.step_times_ms: list[int] = []
         self._by_port = {device.port: device for device in self.devices}
         sandbox.network.reaches = self._reaches
@@ -171,6 +173,7 @@ class Mesh:
         with device.connect() as db:
             script = self.schema.migration(db)
             db.executescript(script)
+            self.newest_version = max(self.newest_version, version_of(db))
         if script:
             self.did(device, "migrates", script[:80])
             await asyncio.sleep(3)  # docs/migrations.md: typing at once can be mistaken for the migration
