@@ -27,6 +27,23 @@ def test_a_conflict_outlives_a_migration(migration):
     assert (outcome.findings, outcome.known) == ([], set())
 
 
+async def rename_of_a_null_whose_edit_the_file_never_showed(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync", "migrate")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+    await asyncio.sleep(3)
+    await act(mesh, a, "migrate", "sync")
+    await b.stop()
+    await act(mesh, b, "migrate", "migrate")
+
+
+def test_a_rename_does_not_clear_an_edit():
+    schema = Schema([Table("text", ("t0", "t0")), Table("text", ("t0", "t0"))], [("convert", "t1"), ("rename", "t0")])
+    outcome = play(rename_of_a_null_whose_edit_the_file_never_showed, "migrations", schema=schema)
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
 async def choice_of_a_parent_whose_id_was_used_again(mesh):
     a, b = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "INSERT INTO t1 (tag) VALUES ('v2')")

@@ -137,6 +137,8 @@ class Contest:
         if unsigned.action is Action.FOUND:
             self.record(name, value, rank)
             return False
+        if is_new and self._is_stale_copy(name, value):
+            return False
         if is_new and order is Order.OLDER and name in binding.once_dropped:
             return True  # the store's value belongs to an earlier column with this name
         if same_value(value, binding.fillers.get(name, ...)):
@@ -174,6 +176,14 @@ class Contest:
             return False
         is_migrated = provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
         return not is_migrated and not provenance.is_outdated(name, rank, already=True)
+
+    def _is_stale_copy(self, name: str, value: Any) -> bool:
+        """Return whether a renamed column still has the file's old value, which an edit has replaced in the store."""
+        former = self._binding.renamed.get(name)
+        if former is None or former not in self._stored.state.columns:
+            return False
+        latest = read_cell(self._tx, self._table, self._stored, former)
+        return same_value(value, self._base.values.get(former)) and not same_value(value, latest)
 
     def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
         """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
