@@ -12,7 +12,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.progress_report import ID_BYTES, NAME_TAG_BYTES, GroupProgress, name_tag, table_tag
 from meshnode.model.scope import WILDCARD, Scope
 from meshnode.store.delivery import policies
-from meshnode.store.log import gaps, removed_ranges, watermarks
+from meshnode.store.log import gaps, history_gaps, removed_ranges, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -92,5 +92,6 @@ def _is_thinned(tx: Tx) -> bool:
     ).fetchone()
     policy_changed = policies.generation(tx) > 1  # opting in to a table fetches its state without its history
     reasons = (removed_ranges.EVICTED, removed_ranges.FORGOTTEN, removed_ranges.COMPACTED)
-    left_out = gaps.has_declined_history(tx)
+    # A relay that is connected to everyone signs no new reports, so its own do not say that it has compacted.
+    left_out = gaps.has_declined_history(tx) or history_gaps.any_not_sent(tx)
     return skipped is not None or policy_changed or left_out or removed_ranges.any_of(tx, reasons)

@@ -74,6 +74,11 @@ def is_arriving(tx: Tx) -> bool:
     return bool(_read(tx, "reason = ?", ARRIVING))
 
 
+def any_not_sent(tx: Tx) -> bool:
+    """Return whether a member has announced that it may drop events before it has passed them on."""
+    return bool(tx.execute("SELECT 1 FROM meshnode_history_gaps WHERE reason = ? LIMIT 1", (NOT_SENT,)).fetchall())
+
+
 def of_table(tx: Tx, entry: TableEntry) -> list[Gap]:
     """Return the recorded gaps that concern a table, including those that have closed since."""
     return _read(tx, "table_name IN (?, ?)", _ALL_TABLES, _name(entry))
