@@ -25,6 +25,7 @@ that are due. `_guarded(list, now_ms)` processes no input and only starts jobs.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import TypeAlias
 
 from meshnode.codec.framing import FrameReader, frame
@@ -208,6 +209,14 @@ class SyncSession:
         return self._sender.linked if self._sender else None
 
     # --- Inputs from the connection.
+
+    def open_to_stranger(self) -> list[Effect]:
+        """Open the control stream of a link that we dialed, or an unknown peer could not introduce itself on it.
+
+        The frame has no records, because the peer may not be a member.
+        """
+        self._greeting = replace(self._greeting, introduce=())
+        return [control_message(Introduce(records=()))]
 
     def start(self, state: LinkState, now_ms: int) -> list[Effect]:
         """Send our hello. The peer must be a member, and `state` is its stored delivery state."""

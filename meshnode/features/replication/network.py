@@ -325,6 +325,8 @@ class Network:
         link.on_moved = partial(self._path_changed, driver)
         if link.live:
             driver.start()
+        elif link.opened_by_us and not link.admitted:
+            driver.open_to_stranger()
 
     def _hooks(self) -> Hooks:
         return Hooks(

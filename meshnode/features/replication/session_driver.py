@@ -151,6 +151,10 @@ class SessionDriver:
             self._started = True
             self._spawn(self._open())
 
+    def open_to_stranger(self) -> None:
+        """Let a peer that we dialed, and do not know as a member, introduce itself."""
+        self._execute(self.session.open_to_stranger())
+
     def send_bye(self, code: CloseCode, reason: str) -> None:
         """Send a `bye` frame and close the link."""
         self._execute(self.session.send_bye(code, reason))

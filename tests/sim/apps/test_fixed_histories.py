@@ -223,6 +223,39 @@ def test_a_history_with_integer_keys_passes(script):
     assert (outcome.findings, outcome.known) == ([], set())
 
 
+async def relay_compacts_before_it_passes_a_write_on(mesh):
+    a, b, c = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(c, "UPDATE t0 SET a = 'v2'")
+    await asyncio.sleep(1)
+    await mesh.connect([b, c])
+    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+    await asyncio.sleep(1)
+    await act(mesh, b, "compact")
+
+
+def test_wait_ends_behind_a_relay_that_has_compacted():
+    outcome = play(relay_compacts_before_it_passes_a_write_on, "relay", devices=3)
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
+async def new_device_is_dialed_by_a_member_that_has_not_heard_of_it(mesh):
+    (a, b), c = mesh.members, mesh.devices[2]
+    await act(mesh, b, "sync", "cut", "join")
+    await c.node.set_config({"peers": []})
+    await c.stop()
+    mesh.cut(a)
+    await mesh.connect([b, c])
+    await asyncio.sleep(70)
+    assert [peer.name for peer in await b.node.peers() if peer.linked] == ["c"]
+
+
+def test_a_device_can_introduce_itself_to_a_member_that_dials_it():
+    outcome = play(new_device_is_dialed_by_a_member_that_has_not_heard_of_it, "late_join", devices=3)
+    assert (outcome.findings, outcome.known) == ([], set())
+
+
 def test_a_converted_edit_stays_in_its_conflict():
     outcome = play(migration_converts_an_edit_that_is_in_conflict, "migrations")
     assert (outcome.findings, outcome.known) == ([], set())
