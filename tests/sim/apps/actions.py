@@ -284,6 +284,8 @@ async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
                 if chosen.site != other.site:
                     rejected -= mesh.history.on_side(conflict, chosen)
                 mesh.history.replace(device.name, rejected - mesh.view(device).keys())
+                for each in rejected if chosen.site != other.site else ():
+                    each.rejected = True
                 mesh.did(device, "resolves", f"for {chosen.name} the {describe(conflict)}")
 
 

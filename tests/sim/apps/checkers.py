@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
+from operator import length_hint
 from typing import Final
 
 from meshnode import Attachment
@@ -13,6 +14,7 @@ from meshnode.errors import MeshError
 from sim.apps.device import Device
 from sim.apps.history import Link, Rows, View, Write, key_of
 from sim.apps.mesh import Finding, Mesh, describe
+from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.schema import CONVERSION, columns_of
 from sim.chance import Chance
 from sim.watch import EXCUSE
@@ -55,7 +57,7 @@ async def nothing_lost(state: State) -> Findings:
     """A value that no user saw and replaced is shown, or is in an open conflict."""
     listed = _listed(state.mesh, state.every_conflict())
     for write in state.mesh.history.writes.values():
-        if write.replaced or write in state.shown or write in listed:
+        if write.replaced or write.rejected or write in state.shown or write in listed:
             continue
         if write.at_risk:
             state.excuse("only on a lost disk")
@@ -208,12 +210,15 @@ async def conflicts_resolve(state: State) -> Findings:
     """Each side of an open conflict has its content, and choosing either side has its effect."""
     listed = [(device, conflict) for device in state.mesh.members for conflict in state.open_conflicts(device)]
     for device, conflict in listed:
-        if not (conflict.ours.kept and conflict.theirs.kept):
-            yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
+        for side in (each for each in (conflict.ours, conflict.theirs) if not each.kept):
+            if _has_lost_a_value(state.mesh, side.name, conflict.table):
+                state.excuse("only on a lost disk")
+            else:
+                yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
     shuffled = Chance(state.mesh.plan.seed, "conflicts").shuffled(listed)
     one_per_kind = {(each.kind, each.column is None): (device, each) for device, each in shuffled}
     for device, conflict in listed if len(listed) <= FEW_CONFLICTS else one_per_kind.values():
-        for side in (conflict.ours, conflict.theirs):
+        for side in (each for each in (conflict.ours, conflict.theirs) if each.kept):
             text = f"{device.name} prefers {'ours' if side is conflict.ours else 'theirs'} in the {describe(conflict)}"
             async with device.undone():
                 await device.start()
@@ -227,6 +232,12 @@ async def conflicts_resolve(state: State) -> Findings:
                 else:
                     for write in missing[:1]:
                         yield Finding(f"{text}: the file does not show {write}", write, conflict)
+
+
+def _has_lost_a_value(mesh: Mesh, device: str, table: str) -> bool:
+    """Return whether a device's lost disk may have had the only copy of a large value in this table."""
+    large = (each for value, each in mesh.history.writes.items() if length_hint(value) > PAYLOAD_BYTES)
+    return any(each.at_risk and (each.device, each.cell.table) == (device, table) for each in large)
 
 
 async def _choose(state: State, device: Device, conflict: ConflictView, side: SideView) -> list[Write]:

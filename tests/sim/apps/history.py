@@ -42,6 +42,7 @@ class Write:
     cell: Cell  # where it was written
     step: int
     replaced: list[tuple[str, int]] = field(default_factory=list)  # the device and step of each who saw and removed it
+    rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
     repeated: bool = False  # a user wrote it again: by moving its row, reverting or resolving
     deleted_unwatched: bool = False  # its row was deleted from a released file
     at_risk: bool = False  # a disk was lost that may have had the only copy, or the only record of its replacement
