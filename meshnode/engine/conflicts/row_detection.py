@@ -237,8 +237,8 @@ class RowConflicts:
         value: WrittenValue = None if columns is None else dict(columns) if column is None else columns[column]
         if columns is None and column is not None:  # a delete turns it into a conflict on the row
             if on_row := [each for each in self._pairs.get(None, ()) if each.theirs.rank == rank]:
-                _include(on_row[0], column, ours)
-                self._end(pair, CONTINUED)
+                if _include(on_row[0], column, ours):
+                    self._end(pair, CONTINUED)
                 return
             ours, column = replace(ours, value=_one(column, ours.value)), None
         agreed = ours.kept and same_value(ours.value, value)
@@ -286,11 +286,19 @@ class RowConflicts:
             pair.stored.closed_reason = reason
 
 
-def _include(on_row: _Pair, column: str, ours: Side) -> None:
-    """Add our value to a new conflict with a delete, which so far has only the cells that we had won."""
-    if isinstance(on_row.stored, DetectedConflict) and isinstance(on_row.ours.value, dict) and ours.kept:
-        assert not isinstance(ours.value, dict)
-        on_row.ours = on_row.stored.ours = replace(on_row.ours, value={column: ours.value, **on_row.ours.value})
+def _include(on_row: _Pair, column: str, ours: Side) -> bool:
+    """Add our value to a conflict with a delete, which so far has only the cells that we had won.
+
+    Return False if it has a later value of ours in that column, or is stored already and lacks this one.
+    """
+    cells = on_row.ours.value
+    if not (isinstance(cells, dict) and ours.kept):
+        return False
+    assert not isinstance(ours.value, dict)
+    if column not in cells and isinstance(on_row.stored, DetectedConflict):
+        on_row.ours = on_row.stored.ours = replace(on_row.ours, value={column: ours.value, **cells})
+        return True
+    return column in cells and same_value(cells[column], ours.value)
 
 
 def _one(column: str, value: WrittenValue) -> WrittenValue:

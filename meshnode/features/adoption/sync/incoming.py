@@ -11,7 +11,6 @@ from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.affected_rows import Change
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.repairs import carry_over
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.visibility import UNFIT
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -54,7 +53,8 @@ class Incoming:
         if not stored.whole:
             remains = {**old.values, **stored.values}
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
-        outdated, carried = self._outdated(table, old, stored), carry_over(self._workspace, table, stored)
+        outdated = self._outdated(table, old, stored)
+        carried = store_rows.carry_over(self._workspace.tx, table, stored, self._workspace.bindings[table.no].renamed)
         values = stored.values
         if outdated or carried:
             values = {**values, **carried, **{name: old.values[name] for name in outdated}}

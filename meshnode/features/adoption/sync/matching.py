@@ -272,7 +272,7 @@ class Matcher:
         return born_ms != inserted_ms and born_ms >= self._synced_ms
 
     def _arrived_after_release(self, workspace: Workspace, key: Values) -> bool:
-        """Return whether the store first heard of a row after the file was released, so that the file cannot have it."""
+        """Return whether the store first heard of a row after the file was released, so the file cannot have it."""
         if not (end := self._state.released_position):
             return False
         events = event_log.of_row(workspace.tx, self._table.no, self._table.encode_key(key))

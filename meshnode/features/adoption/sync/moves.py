@@ -123,7 +123,8 @@ class _Mover:
         elif base is not None and any(map(limits.value_problem, base.kept.values())):
             self._refuse(row, "it has a value that cannot sync")
         elif present is None or not present.state.exists:
-            return create_row(workspace, table, present, values, _cells(table, values))
+            carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
+            return create_row(workspace, table, present, values, _cells(table, {**values, **carried}))
         elif differing(present.values, values, table.app.columns):
             self._refuse(row, "another row has the new one")
         return []

@@ -26,7 +26,6 @@ from meshnode.features.adoption.sync import id_clashes, key_changes, limits, mov
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
-from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
@@ -180,7 +179,7 @@ class Repairs:
         if stored is not None and stored.whole and row not in self._changes and may_write(workspace.context):
             cells = {
                 name: value
-                for name, value in carry_over(workspace, table, stored).items()
+                for name, value in store_rows.carry_over(workspace.tx, table, stored, renamed).items()
                 if stored.newest([renamed[name]])[SITE_OF_RANK] == workspace.context.site
             }
             if cells:
@@ -213,15 +212,6 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     new_key = key_changes.trace(workspace, table, key)
     new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
     return new.values if new is not None and new.whole else None
-
-
-def carry_over(workspace: Workspace, table: BoundTable, stored: StoreRow) -> Values:
-    """Return the values that a row has only under the former names of its columns."""
-    return {
-        name: store_rows.read_cell(workspace.tx, table, stored, former)
-        for name, former in workspace.bindings[table.no].renamed.items()
-        if name not in stored.values and former in stored.state.columns and former not in table.app.columns
-    }
 
 
 def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:

@@ -294,6 +294,8 @@ class _RowSigner:
                 unsigned.action is Action.FOUND and (parent or reference.cell in stored)
             ):
                 return {}
+            if parent is None and unsigned.postponed:  # a checkout may have removed the parent while the row waited
+                return {}
             stored = base.values if unsigned.action is Action.UPDATE else stored
         if not base.mapped.keys().isdisjoint(reference.columns):
             if None in reference.wanted(base.view) or (parent is not None and not parent.mapped):

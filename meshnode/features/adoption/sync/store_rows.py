@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
@@ -93,6 +93,15 @@ def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
     where = " AND ".join(f"{quote(name)} = ?" for name in table.key_names)
     sql = f"SELECT {quote(column)} FROM main.{quote(table.text)} WHERE {where}"  # noqa: S608
     return tx.execute(sql, [row.values[name] for name in table.key_names]).fetchone()[0]
+
+
+def carry_over(tx: Tx, table: BoundTable, row: StoreRow, renamed: Mapping[str, str]) -> Values:
+    """Return the values that a row has only under the former names of its columns."""
+    return {
+        name: read_cell(tx, table, row, former)
+        for name, former in renamed.items()
+        if name not in row.values and former in row.state.columns and former not in table.app.columns
+    }
 
 
 @lru_cache(maxsize=512)
