@@ -98,6 +98,26 @@ async def migration_converts_an_edit_that_is_in_conflict(mesh):
     await asyncio.sleep(70)
 
 
+async def edit_of_a_losing_cell_in_a_deleted_row(mesh):
+    a, b = mesh.members
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+    await mesh.execute(b, "INSERT INTO t0 (id, a) VALUES ('k', 'v2')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(b, "DELETE FROM t0")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
+
+
+async def rebuilt_store_meets_the_delete_of_a_row_that_it_inserted(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(b, "DELETE FROM t0")
+    await asyncio.sleep(1)
+    await act(mesh, a, "rebuild")
+    await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+
+
 async def release_with_the_only_copy_of_a_value(mesh):
     await insert_over_a_hidden_row_of_the_same_device(mesh)
     await act(mesh, mesh.members[0], "sync", "release")
@@ -193,6 +213,8 @@ async def edit_of_a_reinserted_row(mesh):
         edit_after_a_conflict_within_one_device,
         overwrite_and_delete_of_an_edited_row,
         delete_of_a_row_with_a_conflict_after_a_rebuild,
+        edit_of_a_losing_cell_in_a_deleted_row,
+        rebuilt_store_meets_the_delete_of_a_row_that_it_inserted,
         release_with_the_only_copy_of_a_value,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from meshnode.errors import UsageError
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
@@ -62,3 +63,42 @@ async def choice_of_a_parent_whose_id_was_used_again(mesh):
 
 def test_a_chosen_reference_does_not_lead_to_the_row_that_has_taken_the_id():
     assert play(choice_of_a_parent_whose_id_was_used_again).findings == []
+
+
+async def converted_parent_restored_by_an_older_version(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, f"INSERT INTO t0 (id, tag, price) VALUES (1, 'v1', {mesh.history.issue(500)})")
+    await act(mesh, a, "sync", "migrate", "sync", "cut")
+    await mesh.execute(b, "DELETE FROM t0")
+    await b.flush()
+    await mesh.execute(b, "INSERT INTO t1 (tag) VALUES ('v2')")
+    await b.node.put("t1", {"id": 7}, {"r1": 1})
+    await b.flush()
+    for conflict in await b.node.conflicts():
+        with pytest.raises(UsageError, match="newer version of the application"):
+            await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
+        mesh.happened["refused"] += 1
+
+
+async def row_renumbered_after_a_rename_that_its_author_lacks(mesh):
+    a, b = mesh.members
+    await act(mesh, a, "sync", "cut", "migrate")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (50, 'v1')")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag, a) VALUES (50, 'v2', 'v3')")
+    await act(mesh, a, "sync")
+    (conflict,) = await a.node.conflicts()
+    async with mesh.deciding(a):
+        await a.node.resolve_conflict(conflict.id, prefer=conflict.theirs.site)
+
+
+@pytest.mark.slow
+def test_a_converted_row_is_not_restored_before_the_migration():
+    outcome = play(converted_parent_restored_by_an_older_version, "migrations")
+    assert (outcome.findings, outcome.happened["refused"]) == ([], 1)
+
+
+@pytest.mark.slow
+def test_a_new_id_keeps_the_value_of_a_renamed_column():
+    schema = Schema([Table("rowid", ("t0", "t0")), Table("rowid", ("t0", "t0"))], [("rename", "t0")])
+    outcome = play(row_renumbered_after_a_rename_that_its_author_lacks, "migrations", schema=schema)
+    assert (outcome.findings, outcome.known) == ([], set())

@@ -64,14 +64,14 @@ class Contest:
         edited = [
             name
             for name in differing(stored.values, self._base.values, self._table.app.columns)
-            if name in stored.values or name not in self._binding.renamed
+            if name in stored.values or (stored.whole and name not in self._binding.renamed)
             if not self._provenance.is_generated(name, stored.newest([name]), stored.values.get(name))
         ]
-        if not (edited and stored.whole):
+        if not edited:
             return True
         rank = stored.newest(edited)
         self._losers.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
-        return written_ms(rank) <= self._at_ms
+        return written_ms(rank) <= self._at_ms or not stored.whole
 
     def row_wins(self, unsigned: Unsigned, row: Values) -> bool:
         """Return whether the file's row beats the store's delete."""

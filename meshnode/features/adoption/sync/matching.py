@@ -161,7 +161,8 @@ class Matcher:
         if note is not None and stored is not None:
             changed = differing(own, stored.values, table.app.columns)
             if not stored.whole:
-                if note.inserted_ms is not None and note.written_ms > written_ms(stored.latest):
+                # An insert from before the store's delete may be the very row that was deleted.
+                if note.inserted_ms and max(note.inserted_ms, note.deleted_ms or 0) > written_ms(stored.latest):
                     base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
             elif state.existing is Existing.CURRENT:
                 base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)

@@ -14,7 +14,7 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write
@@ -30,6 +30,7 @@ from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import watermarks
@@ -241,6 +242,13 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
     return table.encode_key(key)
 
 
+def _has_newer_values(workspace: Workspace, table: BoundTable, events: Sequence[Event]) -> bool:
+    """Return whether a row's last values include converted ones, which this file's migration would convert again."""
+    provenance = workspace.provenance(table)
+    last = {name: event.rank for event in events for name in event.columns or () if name in provenance.rewritten}
+    return any(provenance.order(rank).is_ahead for rank in last.values())
+
+
 def restore_row(
     workspace: Workspace, table: BoundTable, key: bytes, base: BaseRow | None, edit: Values | None = None
 ) -> list[LocalChange]:
@@ -252,7 +260,12 @@ def restore_row(
     tx, stored = workspace.tx, store_rows.load(workspace.tx, table, key)
     if stored is None:
         return []
-    logged = {**whole_rows.undeleted(whole_rows.history(tx, table.no, key)), **stored.values}
+    events = whole_rows.history(tx, table.no, key)
+    logged = {**whole_rows.undeleted(events), **stored.values}
+    if _has_newer_values(workspace, table, events):
+        raise MissingValuesError(
+            f"this row of table {table.app.name!r} has values from a newer version of the application: upgrade it first"
+        )
     values = {**(base.values if base else {}), **logged, **(edit or {})}
     for name, former in workspace.bindings[table.no].renamed.items():
         if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed
