@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.features.blobs.exchange import LONGEST_RETRY_S
+from sim.apps.actions import send_bundle
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
@@ -103,7 +104,10 @@ async def edit_of_a_losing_cell_in_a_deleted_row(mesh):
     await act(mesh, a, "sync", "cut")
     await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
     await mesh.execute(b, "INSERT INTO t0 (id, a) VALUES ('k', 'v2')")
-    await act(mesh, a, "sync", "cut")
+    for device in (a, b):
+        await device.flush()
+    await send_bundle(mesh, b, a)
+    await a.flush()
     await mesh.execute(b, "DELETE FROM t0")
     await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
 

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from meshnode.errors import UsageError
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
@@ -66,18 +65,13 @@ def test_a_chosen_reference_does_not_lead_to_the_row_that_has_taken_the_id():
 
 
 async def converted_parent_restored_by_an_older_version(mesh):
-    a, b = mesh.members
+    a, b, c = mesh.members
     await mesh.execute(a, f"INSERT INTO t0 (id, tag, price) VALUES (1, 'v1', {mesh.history.issue(500)})")
     await act(mesh, a, "sync", "migrate", "sync", "cut")
-    await mesh.execute(b, "DELETE FROM t0")
-    await b.flush()
-    await mesh.execute(b, "INSERT INTO t1 (tag) VALUES ('v2')")
-    await b.node.put("t1", {"id": 7}, {"r1": 1})
-    await b.flush()
-    for conflict in await b.node.conflicts():
-        with pytest.raises(UsageError, match="newer version of the application"):
-            await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
-        mesh.happened["refused"] += 1
+    await mesh.execute(c, "DELETE FROM t0")
+    await act(mesh, c, "cut")
+    await mesh.execute(b, "INSERT INTO t1 (tag, r1) VALUES ('v2', 1)")
+    await act(mesh, b, "sync")
 
 
 async def row_renumbered_after_a_rename_that_its_author_lacks(mesh):
@@ -89,12 +83,13 @@ async def row_renumbered_after_a_rename_that_its_author_lacks(mesh):
     (conflict,) = await a.node.conflicts()
     async with mesh.deciding(a):
         await a.node.resolve_conflict(conflict.id, prefer=conflict.theirs.site)
+    assert [row["title"] for row in mesh.rows(a)["t0"]] == [None, "v3"]
 
 
 @pytest.mark.slow
 def test_a_converted_row_is_not_restored_before_the_migration():
-    outcome = play(converted_parent_restored_by_an_older_version, "migrations")
-    assert (outcome.findings, outcome.happened["refused"]) == ([], 1)
+    outcome = play(converted_parent_restored_by_an_older_version, "migrations", devices=3)
+    assert (outcome.findings, outcome.known) == ([], set())
 
 
 @pytest.mark.slow
