@@ -298,7 +298,12 @@ async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
     async with mesh.deciding(device):
         with suppress(NotFoundError):
             is_shown = any(row["id"] == key for row in mesh.rows(device)[table])
+            listed = await device.node.conflicts()
             report = await device.node.revert(table, {"id": key}, to_ms=to_ms)
+            still_open = {each.id for each in await device.node.conflicts()}
+            for each in (each for each in listed if each.id not in still_open):  # a write through the API decides
+                for value in mesh.history.in_conflict(each):
+                    value.rejected = True
             if len(report.rows) == 1 and not is_shown:  # the user named this row, and only the report shows it
                 mesh.history.replace(device.name, mesh.history.among({c.column: c.old for c in report.rows[0].changes}))
             if report.changed:

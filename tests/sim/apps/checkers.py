@@ -124,12 +124,12 @@ def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
     """Insert a row without committing, and return whether it meets all constraints, including the deferred ones."""
     cells = {name: row[name] for name in columns_of(db, table) if name in row}
     db.execute("BEGIN IMMEDIATE")
-    dangling = len(db.execute("PRAGMA foreign_key_check").fetchall())
+    dangling = set(db.execute("PRAGMA foreign_key_check"))
     try:
         db.execute(f"INSERT INTO {table} ({', '.join(cells)}) VALUES (:{', :'.join(cells)})", cells)
     except sqlite3.IntegrityError:
         return False
-    return len(db.execute("PRAGMA foreign_key_check").fetchall()) <= dangling
+    return set(db.execute("PRAGMA foreign_key_check")) <= dangling
 
 
 async def references_hold(state: State) -> Findings:
