@@ -206,6 +206,8 @@ class RowConflicts:
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
                 self._supersede(pair, columns, OVERWRITTEN)
+        elif relation is Relation.UNKNOWN and self._may_be_sql and pair.column and pair.theirs.rank < pair.ours.rank:
+            return  # their file may have shown our value by then, and theirs would be lost unseen
         elif relation is not None and site == pair.theirs.site:
             self._continue(pair, rank, columns, relation)
 
