@@ -67,7 +67,7 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
             return False
         removed += sweep.bytes
     # Large values are released from events that stay, so a pass can free space without removing any.
-    await maintenance.collect_blobs(storage)
+    await maintenance.collect_blobs(storage, expired_ms=0)
     total, free = await storage.read(space_queries.usage)
     if removed or free >= total * MIN_GAIN:
         for warning in await storage.write(

@@ -41,13 +41,16 @@ async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsh
     await finish_erasure(storage)
     await finish_evictions(storage, read_mesh)
     retry_at = collect_at = loop.time()
+    looked_ms = 0
     while True:
         await asyncio.sleep(SCHEMA_POLL_S)
         try:
             due = await storage.read(erasure_due)
             if loop.time() >= collect_at:
                 collect_at = loop.time() + COLLECT_S
-                await collect_blobs(storage)
+                # As of the last look, so that after days asleep a file is captured before its attachments expire.
+                await collect_blobs(storage, looked_ms)
+                looked_ms = wall_ms()
         except MeshError as error:
             log_deferred("reading the database", error)
             continue
@@ -157,7 +160,7 @@ async def compact_table(
 async def _shrink(
     storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
 ) -> RetentionReport:
-    await collect_blobs(storage)
+    await collect_blobs(storage, wall_ms())
     removed = sum(each.bytes for each in sweeps)
     warnings = await storage.write(lambda engine: disk_space.shrink(engine.context, names, removed))
     size = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
@@ -170,10 +173,10 @@ async def _shrink(
     )
 
 
-async def collect_blobs(storage: Storage) -> None:
-    """Remove the blobs that no retained event refers to, in small transactions."""
-    if await storage.read(lambda tx: garbage.exists(tx, wall_ms())):
-        while await storage.transact(lambda context, tx: garbage.collect(tx, context.env.wall_ms())):
+async def collect_blobs(storage: Storage, expired_ms: int) -> None:
+    """Remove the blobs that no retained event refers to, except added ones that expire after `expired_ms`."""
+    if await storage.read(lambda tx: garbage.exists(tx, expired_ms)):
+        while await storage.transact(lambda _context, tx: garbage.collect(tx, expired_ms)):
             pass
 
 

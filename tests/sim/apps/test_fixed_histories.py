@@ -122,6 +122,14 @@ async def rebuilt_store_meets_the_delete_of_a_row_that_it_inserted(mesh):
     await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
 
 
+async def attachment_written_just_before_days_asleep(mesh):
+    a, _ = mesh.members
+    attachment = mesh.history.issue(str(await a.node.add_attachment(b"v1", name="v1")))
+    async with next(iter(a.node._runtime.files._followers.values())).lock:  # the write is not captured at once
+        await mesh.execute(a, f"INSERT INTO t0 (id, a) VALUES ('k', '{attachment}')")
+        await act(mesh, a, "days_pass")
+
+
 async def release_with_the_only_copy_of_a_value(mesh):
     await insert_over_a_hidden_row_of_the_same_device(mesh)
     await act(mesh, mesh.members[0], "sync", "release")
@@ -219,6 +227,7 @@ async def edit_of_a_reinserted_row(mesh):
         delete_of_a_row_with_a_conflict_after_a_rebuild,
         edit_of_a_losing_cell_in_a_deleted_row,
         rebuilt_store_meets_the_delete_of_a_row_that_it_inserted,
+        attachment_written_just_before_days_asleep,
         release_with_the_only_copy_of_a_value,
         delete_while_a_rebuilt_store_waits_for_a_peer,
         rebuild_while_the_file_is_released,
