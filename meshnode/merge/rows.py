@@ -39,6 +39,10 @@ class RowState:
         """Whether the highest existence event is an upsert (SSP/1 §13.2)."""
         return self.upsert is not None
 
+    def ranks(self) -> set[Rank]:
+        """Return the ranks of the events that the state names."""
+        return set(filter(None, (self.tombstone, self.upsert, *self.columns.values())))
+
     def copy(self) -> RowState:
         """Return an independent copy."""
         return RowState(self.tombstone, self.upsert, self.columns.copy())

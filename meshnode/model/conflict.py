@@ -6,6 +6,7 @@ SSP/1 resolves them by last-writer-wins. The conflict ledger records that neithe
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from typing import Any, Final, TypeAlias
@@ -51,6 +52,7 @@ class Side:
     rank: Rank
     value: WrittenValue
     kept: bool = True
+    cells: Mapping[str, Rank] | None = None  # the event of each cell, if the side is a version of a row
 
     @property
     def is_write(self) -> bool:
@@ -74,7 +76,7 @@ class Side:
 
 
 def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, one: Rank, other: Rank) -> bytes:
-    """Return the conflict's id, which is the same on both authors' nodes."""
+    """Return the conflict's id, which is the same on every node. A derived one gives its loser twice."""
     pair = sorted((one[EVENT_ID_OF_RANK], other[EVENT_ID_OF_RANK]))
     return blake3_256(cbor.encode([schema, table, key_bytes, column, *pair]))[:ID_BYTES]
 

@@ -24,10 +24,12 @@ from meshnode.model.blobs import (
 )
 from meshnode.model.hlc import U64_MAX, Hlc, Rank, rank_bytes
 from meshnode.model.site import SiteKey
+from meshnode.model.tokens import is_lost_value
 
 CONTENT_TYPE: Final = "sovm/ssp-event-v1"
 UPSERT: Final = "upsert"
 DELETE: Final = "delete"
+ANCESTRY_CELL: Final = ":meshnode-seen"
 
 Scalar: TypeAlias = "bool | int | float | str | bytes | None"
 Cell: TypeAlias = "Scalar | LargeValue"
@@ -72,6 +74,12 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     columns: dict[str, Cell] | None  # None deletes the row
     hlc: Hlc
     referring: tuple[str, ...] = ()  # the columns that refer to a blob (profile §24)
+    ancestry: bytes | None = None  # the ancestry cell, which is not among `columns` (`model/ancestry.py`)
+
+    @property
+    def is_annotation(self) -> bool:
+        """Whether the event writes no cell, and only carries ancestry or values that have lost (profile §27.1)."""
+        return self.ancestry is not None and self.ancestry[:1] == b"\1" and all(map(is_lost_value, self.columns or ()))
 
     def references(self) -> dict[str, LargeValue | Attachment]:
         """Return the large values and attachments that the event writes, by column."""
@@ -94,11 +102,12 @@ class Draft(msgspec.Struct, frozen=True, gc=False):
     columns: dict[str, Cell] | None
     hlc: Hlc
     referring: tuple[str, ...]
+    ancestry: bytes | None
 
     def to_event(self, site: bytes, data: bytes) -> Event:
         """Return the event, given its signer and its signed bytes."""
         content = (self.schema, self.table, self.key, self.key_bytes, self.columns, self.hlc, self.referring)
-        return Event(site, blake3_256(data), data, *content)
+        return Event(site, blake3_256(data), data, *content, self.ancestry)
 
 
 class _Layout(NamedTuple):
@@ -141,9 +150,22 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
     except CodecError as error:
         raise MalformedError(str(error)) from None
     hlc, referring = Hlc(physical, logical), _NO_COLUMNS
+    ancestry = _take_ancestry(columns) if columns and ANCESTRY_CELL in columns else None
     if columns and _REFERENCE_BYTES in envelope.payload:
         columns, referring = decode_references_untrusted(columns)
-    return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc, referring)
+    return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc, referring, ancestry)
+
+
+def _take_ancestry(columns: dict[str, Any]) -> bytes | None:
+    return columns.pop(ANCESTRY_CELL) if type(columns[ANCESTRY_CELL]) is bytes else None
+
+
+def encode_key(key: Mapping[str, KeyValue]) -> bytes:
+    """Return a row key as events encode it. Raises UsageError if it violates the profile."""
+    try:
+        return _encode_key(_ordered(key))
+    except (MalformedError, CodecError) as error:
+        raise UsageError(str(error)) from None
 
 
 def key_bytes_untrusted(data: bytes) -> bytes:
@@ -204,9 +226,10 @@ def author_event(
     columns: Mapping[str, Cell] | None,
     hlc: Hlc,
     store: Callable[[str | bytes], LargeValue] | None = None,
+    ancestry: bytes | None = None,
 ) -> Event:
     """Draft and sign one event."""
-    return sign_drafts(key, mesh_id, [draft_event(schema, table, row_key, columns, hlc, store)])[0]
+    return sign_drafts(key, mesh_id, [draft_event(schema, table, row_key, columns, hlc, store, ancestry)])[0]
 
 
 def sign_drafts(key: SiteKey, mesh_id: bytes, drafts: Sequence[Draft]) -> list[Event]:
@@ -223,12 +246,15 @@ def draft_event(
     columns: Mapping[str, Cell] | None,
     hlc: Hlc,
     store: Callable[[str | bytes], LargeValue] | None = None,
+    ancestry: bytes | None = None,
 ) -> Draft:
     """Encode an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile.
 
     If the event would be too large, its largest values are replaced by the references that `store` returns.
     """
     movable = _movable(columns) if columns and store else []
+    if ancestry is not None:
+        columns = {**(columns or {}), ANCESTRY_CELL: ancestry}
     while True:
         if not movable or sum(size for size, _ in movable) <= EVENT_BYTES:
             draft = _draft(schema, table, row_key, columns, hlc)
@@ -271,9 +297,10 @@ def _draft(
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
     referring = _NO_COLUMNS
+    ancestry = _take_ancestry(ordered) if ordered and ANCESTRY_CELL in ordered else None
     if ordered and _REFERENCE_BYTES in payload:
         ordered, referring = decode_references_untrusted(ordered)
-    return Draft(payload, schema, table, ordered_key, key_bytes, ordered, hlc, referring)
+    return Draft(payload, schema, table, ordered_key, key_bytes, ordered, hlc, referring, ancestry)
 
 
 def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:

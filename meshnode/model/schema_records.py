@@ -86,6 +86,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     issued: Hlc = ZERO
     created: tuple[str, ...] = ()  # the tables that the file got together with the events up to `until_ms`
     dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has
+    waits_for: tuple[bytes, ...] = ()  # in an announcement, the members that cannot read ancestry (profile §27.2)
 
 
 class AuthorSum(msgspec.Struct, frozen=True, array_like=True):

@@ -13,6 +13,7 @@ V = TypeVar("V")
 
 _TOKEN: Final = ":meshnode-token"  # noqa: S105  # a name, not a secret
 _PARENT: Final = ":meshnode-parent"
+_LOST: Final = ":meshnode-lost"
 
 
 def token_name(name: str) -> str:
@@ -28,14 +29,28 @@ def parent_name(columns: Sequence[str]) -> str:
     return ",".join(columns) + _PARENT
 
 
+def lost_name(column: str) -> str:
+    """Return the name of the cell that carries a value which had lost before it was signed (profile §27.1)."""
+    return column + _LOST
+
+
+def is_lost_value(column: str) -> bool:
+    return column.endswith(_LOST)
+
+
+def with_lost_values(values: Mapping[str, V]) -> dict[str, V]:
+    """Return an annotation's cells under the names of their columns."""
+    return {name.removesuffix(_LOST): value for name, value in values.items()}
+
+
 def plain_name(table: str) -> str:
     """Return the name by which users know a replicated table."""
     return table.removesuffix(_TOKEN)
 
 
 def is_internal(column: str) -> bool:
-    """Return whether a column holds a token rather than the application's data."""
-    return column.endswith((_TOKEN, _PARENT))
+    """Return whether a column is the protocol's rather than the application's."""
+    return column.endswith((_TOKEN, _PARENT, _LOST))
 
 
 def without_internal(values: Mapping[str, V]) -> dict[str, V]:

@@ -20,7 +20,9 @@ from meshnode.util.gc_tuning import tune_gc
 HEAD_BYTES: Final = 4  # big-endian length prefix of each message
 _NICENESS: Final = 5  # gives the event loop and the writer priority
 
-_Content: TypeAlias = tuple[str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc, tuple[str, ...]]
+_Content: TypeAlias = tuple[
+    str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc, tuple[str, ...], bytes | None
+]
 _Opened: TypeAlias = tuple[bytes, bytes, _Content]
 """The fields of an `Event` without its raw bytes, which the node already has."""
 
@@ -51,7 +53,7 @@ def decode_results(request: VerifyRequest, answer: bytes) -> list[Event | None]:
 
 def _fields_of(event: Event) -> _Opened:
     content = (event.schema, event.table, event.key, event.key_bytes, event.columns, event.hlc, event.referring)
-    return event.site, event.event_id, content
+    return event.site, event.event_id, (*content, event.ancestry)
 
 
 def serve(requests: BinaryIO, answers: BinaryIO) -> None:

@@ -40,6 +40,7 @@ FEATURE_IROH: Final = "iroh"
 FEATURE_BLOBS: Final = "blobs"
 FEATURE_STATE: Final = "state"  # current rows may be sent before their history
 FEATURE_CHECKSUMS: Final = "checksums"
+FEATURE_ANCESTRY: Final = "ancestry"
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -54,6 +55,7 @@ FEATURES: Final = (
     FEATURE_BLOBS,
     FEATURE_STATE,
     FEATURE_CHECKSUMS,
+    FEATURE_ANCESTRY,
 )
 """The features that this implementation lists in its hello."""
 

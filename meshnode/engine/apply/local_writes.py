@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice, pairwise
+from itertools import chain, islice, pairwise, repeat
 from typing import TypeAlias
 
 import msgspec
 
 from meshnode.codec import cbor
+from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import Batch
+from meshnode.engine.apply.local_changes import LocalChange as LocalChange
+from meshnode.engine.apply.local_changes import View
+from meshnode.engine.core.ancestry_periods import start_for_writing
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import MembershipError, NotFoundError, UsageError
@@ -18,7 +22,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.blobs import LargeValue, blob_of
 from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
-from meshnode.model.event import Cell, Draft, Event, KeyValue, draft_event, sign_drafts
+from meshnode.model.event import Draft, Event, draft_event, encode_key, sign_drafts
 from meshnode.model.formatting import key_text, quoted
 from meshnode.model.hlc import Hlc
 from meshnode.model.origin_keys import ORIGIN, may_sign
@@ -39,16 +43,6 @@ Store: TypeAlias = Callable[[str | bytes], LargeValue]
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
 
-class LocalChange(msgspec.Struct, frozen=True, gc=False):
-    """A write to one row. Only the given columns change; `columns=None` deletes the row."""
-
-    schema: str
-    table: str
-    key: Mapping[str, KeyValue]
-    columns: Mapping[str, Cell] | None
-    missing_ok: bool = False  # for a delete: the row need not exist
-
-
 def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False) -> list[Event]:
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
 
@@ -67,17 +61,18 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
         _check_origin(change, destination, key.site)
+    if any(change.columns is None for change in changes):
+        _check_deleted(tx, changes, destinations)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
-    if changeset:
-        drafts = list(_draft_changeset(context, ((now_ms, change) for change in changes), store))
+    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), View(sees_conflicts=True)))
+    if changeset or len(timed) > len(changes):  # a delete must be shown together with its annotation
+        drafts = list(_draft_changeset(context, timed, store))
     else:
-        drafts = [_draft(change, context.tick(now_ms), store) for change in changes]
+        drafts = [_draft(change, context.tick(now_ms), store) for _, change in timed]
     events = sign_drafts(key, context.mesh_id, drafts)
     for event in events:
         if event.referring:
             _check_references(tx, event)
-    if any(change.columns is None for change in changes):
-        _check_deleted(tx, changes, destinations, events)
     batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None)
     judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
     for event, judgement in zip(events, judgements, strict=True):
@@ -93,7 +88,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         if row.reason_before is None:
             shown = key_text(cbor.decode_untrusted(row.key_bytes))
             raise UsageError(f"table {entry.text!r} does not allow row {shown}: {withholding.describe(row.reason)}")
-    return events
+    return [event for event in events if event.ancestry is None or not event.is_annotation]
 
 
 def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
@@ -119,6 +114,7 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
     The changes are consumed a batch at a time, so there may be more than fit in memory.
     """
     assert context.key is not None
+    changes = _with_ancestry(context, tx, changes, View())
     # The application has committed these values, so the quota cannot refuse them.
     drafts, count = _draft_changeset(context, changes, partial(large_values.store, tx)), 0
     while page := sign_drafts(context.key, context.mesh_id, list(islice(drafts, BATCH_EVENTS))):
@@ -129,6 +125,25 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
                 raise MembershipError(f"this device may not write to {event.table!r}: {judgement.text()}")
         count += len(page)
     return count
+
+
+def _with_ancestry(
+    context: Context, tx: Tx, changes: Iterable[tuple[int, LocalChange]], default_view: View
+) -> Iterator[tuple[int, LocalChange]]:
+    """Yield timed changes with their ancestry, and before a delete the annotation that carries it."""
+    rest = iter(changes)
+    page = list(islice(rest, BATCH_EVENTS))
+    start = start_for_writing(context, tx, page[0][0]) if page else None
+    if start is None:
+        yield from chain(page, rest)
+        return
+    writer = AncestryWriter(context, tx, start, default_view)
+    while page:
+        rewritten = writer.rewrite([change for _, change in page])
+        if rewritten:
+            page = [(at_ms, each) for at, (at_ms, change) in enumerate(page) for each in rewritten.get(at, [change])]
+        yield from page
+        page = list(islice(rest, BATCH_EVENTS))
 
 
 def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]], store: Store) -> Iterator[Draft]:
@@ -163,7 +178,7 @@ def _with_tokens(
 
 
 def _draft(change: LocalChange, hlc: Hlc, store: Store) -> Draft:
-    return draft_event(change.schema, change.table, change.key, change.columns, hlc, store)
+    return draft_event(change.schema, change.table, change.key, change.columns, hlc, store, change.ancestry)
 
 
 def _store_within_quota(tx: Tx, value: str | bytes) -> LargeValue:
@@ -218,17 +233,15 @@ def _check_origin(change: LocalChange, destination: ReplicatedTable, site: bytes
         )
 
 
-def _check_deleted(
-    tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable], events: Sequence[Event]
-) -> None:
+def _check_deleted(tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]) -> None:
     """Raise NotFoundError for a delete of a row that does not exist at that point in the batch."""
     exists: dict[tuple[int, bytes], bool] = {}
-    for change, destination, event in zip(changes, destinations, events, strict=True):
-        row = (destination.no, event.key_bytes)
+    for change, destination in zip(changes, destinations, strict=True):
+        row = (destination.no, encode_key(change.key))
         if change.columns is None and not change.missing_ok:
             if row not in exists:
-                found = row_states.load(tx, destination.no, [event.key_bytes]).get(event.key_bytes)
-                exists[row] = found is not None and found[0].exists
+                state = row_states.get(tx, *row)
+                exists[row] = state is not None and state.exists
             if not exists[row]:
                 raise NotFoundError(f"table {destination.text!r} has no row {key_text(change.key)}")
         exists[row] = change.columns is not None

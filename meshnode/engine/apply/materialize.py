@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.content_gate import Ranked, admit
+from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.conflicts.row_detection import Applied
 from meshnode.engine.core.context import Context
@@ -96,6 +97,7 @@ class Materializer:
 
     def _write_table(self, entry: TableEntry, destination: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
         states = row_states.load(self._tx, destination.no, list(events))
+        Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
         names = [column.name for column in destination.key]
         detector = self._detector
         writes = []
@@ -173,7 +175,7 @@ class Materializer:
         return fold
 
     def _count_ignored(self, destination: ReplicatedTable, event: Event, accepted: Mapping[str, Cell]) -> None:
-        if self._replay:
+        if self._replay or event.is_annotation:
             return
         for name in event.columns or ():
             if destination.aliases.get(name, name) not in accepted:
@@ -258,6 +260,7 @@ def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
     return [
         (rank, None if event.columns is None else without_internal(destination.accepted(event.columns)))
         for rank, event in ranked
+        if not event.is_annotation
     ]
 
 

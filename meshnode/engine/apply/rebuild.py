@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
+from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.merge.rows import RowFold, RowState
@@ -138,13 +139,17 @@ class Rebuild:
                 updates.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
                 _note_partial(self._context, tx, self._entry, self._destination, updates[-1])
         self.rewritten += self._restater(tx).write(updates)
+        states = {each.key_bytes: each.after for each in updates if not self._all or each.after != each.before}
+        Derivation(self._context, tx, self._entry, self._destination).rebuild(states)
         self.after = page[-1][0]
         return True
 
     def _reclaim_blobs(self, tx: Tx, key_bytes: bytes, fold: RowFold) -> None:
         """Index the row's blobs again. Compaction lets go of a replaced one, which a purge can make current."""
         current = {blob_of(found) for found in map(reference_in, fold.values.values()) if found is not None}
-        for position, event in event_log.of_row(tx, self._destination.no, key_bytes) if current else ():
+        for position, event in (
+            event_log.of_row(tx, self._destination.no, key_bytes, annotations=True) if current else ()
+        ):
             if current.intersection(map(blob_of, event.references().values())) - references.at(tx, position):
                 references.add(tx, position, self._context.sites.number(tx, event.site), self._destination.no, event)
 

@@ -15,9 +15,11 @@ from __future__ import annotations
 
 from functools import cached_property
 
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import AckRange, acked_by, first_acked, was_sent
+from meshnode.model.ancestry import Periods
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK, Relation
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.scope import Scope
@@ -42,6 +44,14 @@ class Concurrency:
         self._sent: dict[tuple[int, str], tuple[int, frozenset[int]]] | None = None
         self._bundled_to = 0
         self._blobs_since: dict[bytes, int | None] = {}
+
+    def have_ancestry(self, one: Rank, other: Rank) -> bool:
+        """Return whether two events say how they relate, so that nothing need be inferred."""
+        return self._periods.start(one) is not None and self._periods.start(other) is not None
+
+    @cached_property
+    def _periods(self) -> Periods:
+        return periods(self._context, self._tx)
 
     def relation(self, entry: TableEntry, ours: Rank, theirs: Rank) -> Relation | None:
         """Return the causal relation of two events, or None if either may have been received before."""

@@ -7,7 +7,7 @@ from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.conflict_store import TAKEN_BACK, Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import AckRange
@@ -17,7 +17,6 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx
 
 SEQUENTIAL: Final = "the other device had seen ours when it wrote"
-TAKEN_BACK: Final = "one of the two events was taken back"
 
 
 def confirm_possible(context: Context, tx: Tx, stream: Stream, acked: Sequence[AckRange]) -> None:

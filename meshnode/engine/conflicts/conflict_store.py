@@ -1,12 +1,13 @@
-"""Storage for conflicts: pairs of concurrent events, one of them by this node, and their status.
+"""The conflict ledger: pairs of concurrent events, and their status.
 
-The table is limited per remote site and in total, and closed conflicts are dropped first. Each row has the sequence
-number of its last change, from which a subscriber can resume.
+A *derived* conflict follows from ancestry, and stays as long as it does. The others are closed, or were inferred by one
+of their authors. Those are limited per remote site and in total, and closed ones are dropped first. Each row has the
+sequence number of its last change, from which a subscriber can resume.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, cast
 
@@ -22,9 +23,13 @@ from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.renames import with_current_names
 
+OVERWRITTEN: Final = "a later write had seen both sides"
+WRITTEN_HERE: Final = "written again on this device, which had both sides"
+TAKEN_BACK: Final = "one of the two events was taken back"
+
 _COLUMNS: Final = (
     "id, table_no, key, column_name, ours, our_value, position, theirs, their_value, their_no, certain, status, reason,"
-    " watched, recorded_ms, change"
+    " watched, recorded_ms, change, derived, cells"
 )
 
 
@@ -46,12 +51,25 @@ class Conflict:
     watched: bool
     recorded_ms: int
     change: int = 0
+    derived: bool = False
+
+    @property
+    def cells(self) -> Mapping[str, Rank]:
+        """The event of each cell that is in conflict with a delete, if the conflict was derived."""
+        return self.ours.cells or self.theirs.cells or {}
+
+    def identifying_ranks(self, entry: TableEntry) -> tuple[Rank, Rank] | None:
+        """Return the two ranks from which the ID was computed, or None if the record is damaged."""
+        ours, theirs = self.ours.rank, self.theirs.rank
+        subject = entry.schema, entry.name, self.key_bytes, self.column
+        pairs = (ours, theirs), (ours, ours), (theirs, theirs)
+        return next((each for each in pairs if derive_id(*subject, *each) == self.id), None)
 
 
 def add(tx: Tx, conflict: Conflict) -> bool:
     """Insert a conflict. Return False, leaving it unchanged, if it already exists."""
     cursor = tx.execute(
-        f"INSERT OR IGNORE INTO meshnode_conflicts ({_COLUMNS}) VALUES ({', '.join('?' * 16)})",  # noqa: S608
+        f"INSERT OR IGNORE INTO meshnode_conflicts ({_COLUMNS}) VALUES ({', '.join('?' * 18)})",  # noqa: S608
         (
             conflict.id,
             conflict.table_no,
@@ -69,11 +87,29 @@ def add(tx: Tx, conflict: Conflict) -> bool:
             int(conflict.watched),
             conflict.recorded_ms,
             _next_change(tx),
+            int(conflict.derived),
+            _packed_cells(conflict.cells),
         ),
     )
     # An open conflict's attachments are downloaded even on demand, and undoing a delete may need any of the row's.
     tx.blobs_touched |= references.of_row_exist(tx, conflict.table_no, conflict.key_bytes)
     return bool(cursor.rowcount > 0)
+
+
+def put(tx: Tx, conflict: Conflict) -> None:
+    """Store a conflict, replacing any with the same ID."""
+    tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (conflict.id,))
+    add(tx, conflict)
+
+
+def stop_deriving(tx: Tx, conflict_id: bytes) -> None:
+    """Record that a conflict no longer follows from ancestry."""
+    tx.execute("UPDATE meshnode_conflicts SET derived = 0 WHERE id = ?", (conflict_id,))
+
+
+def derived(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
+    """Return a row's derived conflicts, including those that are closed on this device only."""
+    return _select(tx, "table_no = ? AND key = ? AND derived = 1", table_no, key_bytes)
 
 
 def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
@@ -111,8 +147,8 @@ def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
 
 
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
-    """Yield the table number and key of each row with a watched conflict."""
-    yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1")
+    """Yield the table number and key of each row with a watched conflict that is not derived."""
+    yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1 AND NOT derived")
 
 
 def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:
@@ -164,9 +200,9 @@ def count_open(tx: Queryable) -> tuple[int, int]:
 
 
 def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
-    """Return the watched conflicts that involve any of these sites."""
+    """Return the inferred conflicts that involve any of these sites."""
     wanted = frozenset(sites)
-    found = _select(tx, "watched = 1")
+    found = _select(tx, "watched = 1 AND NOT derived")
     return [each for each in found if each.ours.site in wanted or each.theirs.site in wanted]
 
 
@@ -179,14 +215,16 @@ def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
     """Make a table's conflicts refer to a column by its new name. A conflict's ID depends on that name."""
     for each in _select(tx, "table_no = ? AND (column_name = ? OR column_name IS NULL)", entry.no, old):
         ours, theirs = _with_column_renamed(each.ours, old, new), _with_column_renamed(each.theirs, old, new)
-        if each.column is None and (ours, theirs) == (each.ours, each.theirs):
+        if each.column is None and (ours, theirs) == (each.ours, each.theirs) and old not in each.cells:
             continue
         column = None if each.column is None else new
-        new_id = derive_id(entry.schema, entry.name, each.key_bytes, column, ours.rank, theirs.rank)
+        ranks = each.identifying_ranks(entry) or (ours.rank, theirs.rank)
+        new_id = derive_id(entry.schema, entry.name, each.key_bytes, column, *ranks)
+        cells = _packed_cells(with_current_names(each.cells, {old: new}))
         tx.execute(
             "UPDATE OR REPLACE meshnode_conflicts SET id = ?, column_name = ?, our_value = ?, their_value = ?,"
-            " change = ? WHERE id = ?",
-            (new_id, column, _packed(ours), _packed(theirs), _next_change(tx), each.id),
+            " cells = ?, change = ? WHERE id = ?",
+            (new_id, column, _packed(ours), _packed(theirs), cells, _next_change(tx), each.id),
         )
 
 
@@ -201,9 +239,9 @@ def trim(tx: Tx, sites: Iterable[int]) -> dict[int, int]:
     gone: dict[int, int] = {}
     for their_no in sites:
         _drop(tx, gone, their_no, _count(tx, their_no) - CONFLICTS_PER_SITE)
-    beyond = int(tx.execute("SELECT count(*) FROM meshnode_conflicts").fetchone()[0]) - CONFLICTS
+    beyond = int(tx.execute("SELECT count(*) FROM meshnode_conflicts WHERE derived = 0").fetchone()[0]) - CONFLICTS
     if beyond > 0:  # drop from the site that has the most
-        sql = "SELECT their_no, count(*) FROM meshnode_conflicts GROUP BY their_no ORDER BY 2 DESC LIMIT 1"
+        sql = "SELECT their_no, count(*) FROM meshnode_conflicts WHERE derived = 0 GROUP BY 1 ORDER BY 2 DESC LIMIT 1"
         _drop(tx, gone, tx.execute(sql).fetchone()[0], beyond)
     return gone
 
@@ -215,7 +253,7 @@ def read_all(tx: Queryable) -> Iterator[Conflict]:
 
 
 def _count(tx: Tx, their_no: int) -> int:
-    sql = "SELECT count(*) FROM meshnode_conflicts WHERE their_no = ?"
+    sql = "SELECT count(*) FROM meshnode_conflicts WHERE their_no = ? AND derived = 0"
     return int(tx.execute(sql, (their_no,)).fetchone()[0])
 
 
@@ -224,7 +262,7 @@ def _drop(tx: Tx, gone: dict[int, int], their_no: int, beyond: int) -> None:
     if beyond <= 0:
         return
     rows = tx.execute(
-        "SELECT no, status FROM meshnode_conflicts WHERE their_no = ?"
+        "SELECT no, status FROM meshnode_conflicts WHERE their_no = ? AND derived = 0"
         " ORDER BY status = 'open', status <> 'agreed', no LIMIT ?",
         (their_no, beyond),
     ).fetchall()
@@ -254,16 +292,16 @@ def _select(tx: Queryable, where: str, *values: Any) -> list[Conflict]:
 
 def _conflict(row: Sequence[Any]) -> Conflict:
     conflict_id, table_no, key, column, ours, our_value, position, theirs, their_value, their_no, *rest = row
-    certain, status, reason, is_watched, recorded_ms, change = rest
+    certain, status, reason, is_watched, recorded_ms, change, is_derived, cells = rest
     try:
         return Conflict(
             conflict_id,
             table_no,
             key,
             column,
-            _side(ours, our_value),
+            _side(ours, our_value, cells),
             position,
-            _side(theirs, their_value),
+            _side(theirs, their_value, cells),
             their_no,
             bool(certain),
             Status(status),
@@ -271,18 +309,24 @@ def _conflict(row: Sequence[Any]) -> Conflict:
             bool(is_watched),
             recorded_ms,
             change,
+            bool(is_derived),
         )
     except (CodecError, ValueError) as error:
         raise CorruptStateError(f"a conflict in the database cannot be read: {error}; {REPAIR_ADVICE}") from error
 
 
-def _side(rank: Rank, packed: bytes | None) -> Side:
+def _side(rank: Rank, packed: bytes | None, packed_cells: bytes | None) -> Side:
     if type(rank) is not bytes or len(rank) != RANK_BYTES:
         raise ValueError("invalid event rank")
+    cells: Any = None if packed_cells is None else cbor.decode_untrusted(packed_cells)
     if packed is None:
-        return Side(rank, None, kept=False)
+        return Side(rank, None, kept=False, cells=cells)
     value: Any = cbor.decode_untrusted(packed)
-    return Side(rank, value)
+    return Side(rank, value, cells=None if value is None else cells)
+
+
+def _packed_cells(cells: Mapping[str, Rank]) -> bytes | None:
+    return cbor.encode(dict(cells)) if cells else None
 
 
 def _packed(side: Side) -> bytes | None:

@@ -1,10 +1,13 @@
-"""Detect and record conflicts between this node's writes and the events of a batch (profile §5.9).
+"""Infer conflicts between this node's writes and the events of a batch, where either lacks ancestry (profile §5.9).
 
 Ranks alone decide which value wins (SSP/1 §13); a conflict only records that a write lost to a concurrent one. Only
 rows with a local write or a watched conflict are examined. `row_detection` has the rules.
 """
 
 from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.causality import Concurrency
@@ -22,7 +25,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
 
-class _WatchedRows(Cache):
+class WatchedRows(Cache):
     def __init__(self) -> None:
         self._rows: set[tuple[int, int]] | None = None
 
@@ -42,7 +45,7 @@ class ConflictDetector:
         self._local = local  # whether the batch was written on this device
         self._from_api = local and not captured
         self._own = context.site
-        self._watched = context.cache(_WatchedRows)
+        self._watched = context.cache(WatchedRows)
         self._rows: list[tuple[TableEntry, bytes, RowState, Applied]] = []
         self._recorded: dict[int, int] = {}  # by the number of the other site
         self._dropped: dict[int, int] = {}
@@ -74,14 +77,15 @@ class ConflictDetector:
             except (CorruptStateError, EnvelopeError) as error:  # must not block the events
                 self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=entry.text)
         if self._recorded:
-            self._trim()
+            trim_ledger(self._context, self._tx, self._recorded, self._dropped)
 
     def _examine(
         self, evidence: Concurrency, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied
     ) -> None:
         assert entry.no is not None
         contested = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
-        known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
+        watched = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
+        known = [each for each in watched if not each.derived]
         may_be_sql = entry.no in self._context.adopted and not self._from_api
         row = RowConflicts(
             self._context, self._tx, entry, key_bytes, before, known, evidence, local=self._local, may_be_sql=may_be_sql
@@ -144,14 +148,12 @@ class ConflictDetector:
             recorded_ms=self._context.env.wall_ms(),
         )
 
-    def _trim(self) -> None:
-        gone = conflict_store.trim(self._tx, list(self._recorded))
-        for number in gone.keys() | self._dropped.keys():
-            count = gone.get(number, 0) + self._dropped.get(number, 0)
-            sample = f"too many conflicts with this device: dropped {count} unresolved from the list"
-            self._context.record_notice(
-                self._tx, "conflicts-dropped", self._context.sites.site_of(self._tx, number), sample
-            )
+
+def trim_ledger(context: Context, tx: Tx, sites: Iterable[int], dropped: Mapping[int, int]) -> None:
+    """Enforce the ledger's limits for these site numbers. Report the open conflicts dropped now, or before storing."""
+    for number, count in (Counter(conflict_store.trim(tx, sites)) + Counter(dropped)).items():
+        sample = f"too many conflicts with this device: dropped {count} unresolved from the list"
+        context.record_notice(tx, "conflicts-dropped", context.sites.site_of(tx, number), sample)
 
 
 def _has(state: RowState, site: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""The rules that open and close conflicts as events arrive for one row.
+"""The rules that infer conflicts as events arrive for one row, where one of two events has no ancestry.
 
 - Two upserts with different values for a column conflict on that column.
 - A delete and an upsert conflict once, on the whole row (column None). The upsert's value is its columns, and the
@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
 from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
@@ -34,8 +34,6 @@ Columns: TypeAlias = Mapping[str, Cell]
 Applied: TypeAlias = Sequence[tuple[Rank, Columns | None]]
 """One row's events in arrival order, each with the columns that the table accepts, or None for a delete."""
 
-OVERWRITTEN: Final = "a later write had seen both sides"
-WRITTEN_HERE: Final = "written again on this device, which had both sides"
 CONTINUED: Final = "the other device wrote again without having seen ours"
 AGREED: Final = "both devices say the same now"
 
@@ -159,6 +157,8 @@ class RowConflicts:
                 self._record_unless_history(DetectedConflict(name, mine, position, theirs, relation, agreed))
 
     def _record_unless_history(self, found: DetectedConflict) -> None:
+        if self._evidence.have_ancestry(found.ours.rank, found.theirs.rank):
+            return
         if found.theirs.rank > found.ours.rank or not self._was_replaced(found):
             self._record(found)
 
@@ -184,6 +184,8 @@ class RowConflicts:
 
     def _relation(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
         """Return the causal relation and our event's log position, or (None, None) if they cannot conflict."""
+        if self._evidence.have_ancestry(won, rank):
+            return None, None
         relation = self._evidence.relation(self._entry, won, rank)
         if relation is None or relation is Relation.SEQUENTIAL:
             return None, None

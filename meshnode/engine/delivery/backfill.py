@@ -12,12 +12,14 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
 from meshnode.model.origin_keys import is_forged
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import backfills, offers, resend_queue
@@ -26,6 +28,7 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, gaps
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_heads
 from meshnode.store.tables.affinity import acceptance
 
 GATHER_ROWS: Final = 512  # log rows indexed per step
@@ -199,7 +202,7 @@ def _is_needed(
     outline = event_log.outline_after(tx, place.position - 1, place.position, 1)
     if not outline:
         return False  # it was removed meanwhile
-    _, table_no, site_no, _ = outline[0]
+    _, table_no, site_no, state = outline[0]
     event = event_log.read_row(tx, place.position)
     assert event is not None
     if context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
@@ -207,13 +210,19 @@ def _is_needed(
     key = (table_no, event.key_bytes)
     if key not in cursor.needed:
         cursor.needed[key] = CoveringSet(acceptance)
-    if not cursor.needed[key].needs(event.columns):
+    if not cursor.needed[key].needs(event.columns) and not _may_be_head(context, tx, key, event.rank, state):
         if table_no not in cursor.thinned:
             cursor.thinned.add(table_no)
             gaps.note_sent_covering(tx, table_no)
             announce_cut(context, tx, context.tables.numbered(tx, table_no))
         return False
     return _needs_resend(backfill, stream, own_no, place.position, site_no)
+
+
+def _may_be_head(context: Context, tx: Tx, row: tuple[int, bytes], rank: Rank, state: int) -> bool:
+    if state == event_log.HELD:  # heads are tracked only in the tables that this node has
+        return periods(context, tx).start(rank) is not None
+    return rank in row_heads.get(tx, *row)
 
 
 def _needs_resend(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:

@@ -15,10 +15,9 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log, gaps
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_heads, row_states
 from meshnode.store.tables.affinity import acceptance
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
@@ -64,10 +63,6 @@ class PositionSet:
             yield from (first + bit for bit in range(8) if bits >> bit & 1 and first + bit > position)
 
 
-def _winning_ranks(state: RowState) -> set[Rank]:
-    return set(filter(None, (state.tombstone, state.upsert, *state.columns.values())))
-
-
 class _Rows:
     """Tells which rows cannot be shown from their winning events alone, within one transaction."""
 
@@ -98,15 +93,15 @@ class StateScan:
     def step(self, context: Context, tx: Tx) -> None:
         """Read the next rows. The result is the state as of the transaction that completes the scan."""
         rows, page = _Rows(context, tx), row_states.page_of_all(tx, self._place, GATHER_ROWS)
-        ranks: list[Rank] = []
+        ranks = list(row_heads.between(tx, self._place, page[-1][:2])) if page else []
         for table_no, key, packed in page:
             self._place = table_no, key
             try:
                 state = row_states.unpack_state(packed)
                 if rows.needs_history(table_no, state):
-                    ranks += [event.rank for _, event in event_log.of_row(tx, table_no, key)]
+                    ranks += [event.rank for _, event in event_log.of_row(tx, table_no, key, annotations=True)]
                 else:
-                    ranks += _winning_ranks(state)
+                    ranks += state.ranks()
             except (CorruptStateError, EnvelopeError):
                 continue  # this row's events are sent in order
         for position in event_log.positions_of(tx, ranks):
@@ -144,7 +139,7 @@ class Superseded:
         for winner in self._winners_of(table_no, event.key_bytes):
             if winner.rank > event.rank:
                 covering.needs(winner.columns)
-        if covering.needs(event.columns):
+        if covering.needs(event.columns) or event.rank in row_heads.get(self._tx, table_no, event.key_bytes):
             return False
         if table_no not in self._noted:
             self._noted.add(table_no)
@@ -165,7 +160,7 @@ class Superseded:
             return  # all of this row's events are sent
         if state is None or self._rows.needs_history(table_no, state):
             return
-        for rank in sorted(_winning_ranks(state), reverse=True):
+        for rank in sorted(state.ranks(), reverse=True):
             for position in event_log.positions_of(self._tx, [rank]):
                 event = event_log.read_row(self._tx, position) if position <= self._last else None
                 if event is not None and event.rank == rank and self._is_final(event):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     request_everything,
@@ -27,7 +28,7 @@ from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.watermarks import abandon_rejected, all_watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_SCHEMA, FEATURE_STATE, FEATURE_VOID, Hello
+from meshnode.wire.frames import FEATURE_ANCESTRY, FEATURE_BLOBS, FEATURE_SCHEMA, FEATURE_STATE, FEATURE_VOID, Hello
 from meshnode.wire.stream_state import LinkState, OutboundStream
 
 MAX_HLC_SITES = 1024  # sites listed in our hello, newest first; keeps the frame well below its size limit
@@ -78,6 +79,8 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     holders.set_supported(tx, context.sites.number(tx, hello.site), hello.hlc.physical, supported=has_blobs)
     if has_blobs:
         notices.end(tx, "blob-unsupported", hello.site)
+    if FEATURE_ANCESTRY not in hello.features:
+        note_old_member(context, tx, hello.site)
     if FEATURE_SCHEMA not in hello.features:
         gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)
         history_gaps.record(tx, None, gap)

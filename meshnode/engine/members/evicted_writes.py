@@ -23,6 +23,7 @@ class Write(NamedTuple):
     key: Mapping[str, Any]
     columns: Mapping[str, Any] | None  # None for a delete
     position: int = 0  # in the log; 0 if the event was evicted
+    ancestry: bytes | None = None
 
 
 def evicted_writes(context: Context, tx: Tx, limit: Hlc) -> list[Write]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from meshnode.engine.members.schema_signing import sign_and_store
+from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import CHECKSUM_MASK, AuthorSum, HistoryCut

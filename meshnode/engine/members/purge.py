@@ -12,7 +12,7 @@ the superseded events that this node lacks.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from meshnode.engine.apply.rebuild import Rebuild, abandon
@@ -38,7 +38,7 @@ from meshnode.store.log import (
 )
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import shapes
+from meshnode.store.tables import row_heads, shapes
 
 STEPS_AT_ONCE: Final = 12  # steps run in the transaction that starts the purge
 EVENTS_PER_STEP: Final = BATCH_EVENTS  # events removed per step
@@ -130,10 +130,10 @@ class _Purge:
         if self._rebuild is None or not self._rebuild.fits(entry, destination):
             evicted_below = max(entry.horizon, gaps.former_horizon(tx, destination.no))
 
-            def choice(_key_bytes: bytes, state: RowState) -> bool:
+            def choice(key_bytes: bytes, state: RowState) -> bool:
                 gone = [
                     rank
-                    for rank in _ranks(state)
+                    for rank in state.ranks() | row_heads.get(tx, destination.no, key_bytes)
                     if rank[16:32] in self._sites and self._is_purged(tx, evicted_below, rank)
                 ]
                 self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in gone)
@@ -197,7 +197,3 @@ def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.FoundEvent]) 
         gaps.note_purged(tx, table_no, clock_ranges.time_at(tx, position))
     event_log.remove(tx, positions)
     removed_ranges.record(tx, positions, removed_ranges.PURGED)
-
-
-def _ranks(state: RowState) -> Iterable[Rank]:
-    return {rank for rank in (state.tombstone, state.upsert, *state.columns.values()) if rank is not None}

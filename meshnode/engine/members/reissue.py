@@ -76,6 +76,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
             columns=write.columns,
             hlc=last,
             store=partial(large_values.store, tx),
+            ancestry=write.ancestry,
         )
 
 
@@ -89,7 +90,7 @@ def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[Write]:
         event = event_log.read_row(tx, entry.position)
         assert event is not None
         table = context.tables.entry(tx, event.schema, event.table)
-        yield Write(entry.hlc, table, event.key or {}, event.columns, entry.position)
+        yield Write(entry.hlc, table, event.key or {}, event.columns, entry.position, event.ancestry)
 
 
 def _writable_since(membership: Membership, site: bytes, limit: Hlc) -> Hlc:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from meshnode.codec.cose import check_envelope
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.core.schema_signing import store_within_quota
 from meshnode.engine.members.history_cuts import record_cut
-from meshnode.engine.members.schema_signing import store_within_quota
 from meshnode.errors import EnvelopeError
 from meshnode.model.schema_codec import parse_schema_record_untrusted, split_schema_record_untrusted
 from meshnode.model.schema_records import HistoryCut, TableDefinition

@@ -10,7 +10,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.members.schema_signing import sign_and_store
+from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import SchemaBody, TableDefinition
 from meshnode.store.log import schema_records

@@ -11,19 +11,23 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Status
+from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Status, same_value
 from meshnode.model.hlc import Hlc, Rank, rank_bytes
 from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.value_lookup import lookup_side
 
 VALUE: Final = "value"
 """The kind of conflict in which one of two values lost."""
 CYCLE: Final = "cycle"
 """The kind in which two moves made a row its own ancestor. The other kinds say why a row is hidden or invalid."""
 
+_INCOMPLETE: Final = "incomplete"
 _CLOSED_KEPT: Final = 10_000
 _INACTIVE, _ACTIVE, _AWAITS_REPAIR = range(3)
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
@@ -134,6 +138,26 @@ def undecided(tx: Tx, table_no: int, kind: str) -> list[FileConflict]:
     """Return a table's open and acknowledged conflicts of one kind."""
     found = _select(tx, "table_no = ? AND status <> 'resolved' AND instr(detail, ?)", table_no, _encode(kind))
     return [each for each in found if each.detail.kind == kind]
+
+
+def repeated_by(tx: Tx, conflict: FileConflict) -> frozenset[bytes]:
+    """Return the IDs of the engine's conflicts that an incomplete row's conflict stands for, values and all."""
+    if conflict.detail.kind != _INCOMPLETE or not conflict.active:
+        return frozenset()
+    listed, found = conflict.detail.first.value, set()
+    for each in conflict_store.derived(tx, *conflict.row):
+        write, delete = (each.ours, each.theirs) if each.ours.is_write else (each.theirs, each.ours)
+        if each.column is None and each.status is Status.OPEN and write.rank > delete.rank:
+            cells = lookup_side(tx, SiteNumbers(), write, None).value
+            if isinstance(cells, dict) and all(same_value(value, listed.get(name)) for name, value in cells.items()):
+                found.add(each.id)
+    return frozenset(found)
+
+
+def all_repeated(tx: Tx) -> frozenset[bytes]:
+    """Return the IDs of the engine's conflicts that are not listed, so that one clash is one conflict."""
+    incomplete = _select(tx, "active AND instr(detail, ?)", _encode(_INCOMPLETE))
+    return frozenset().union(*(repeated_by(tx, each) for each in incomplete))
 
 
 def recorded_keys(tx: Tx, table_no: int) -> list[bytes]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import View
 from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
@@ -46,6 +49,8 @@ def resolve(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool)
         changes = repairs.restore_row(workspace, table, row[1], base)
     else:
         changes = _restore_parents(workspace, row, base)
+    if settled := file_conflicts.repeated_by(workspace.tx, conflict):
+        changes = [replace(each, view=View(settles=settled)) for each in changes]
     # Other rows may keep a chosen row hidden, so its conflict ends only with the checkout that shows it.
     if base is not None and prefer_first and detail.kind in (Hidden.UNIQUE, Hidden.ORPHAN):
         pending_rows.add(workspace.tx, [row])

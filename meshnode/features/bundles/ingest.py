@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_history, request_if_resumed, request_site
@@ -163,6 +164,8 @@ def commit_frame(
         held = inbound.read_inbound(tx, stream)
         if held is None or held.epoch != epoch or (settle and held.next != frame.no):
             raise BusyError("another bundle from the same device was imported meanwhile; import this one again")
+        if checked:  # its announcement would have come before its events
+            note_old_member(context, tx, peer)
         outcome = _commit(context, tx, stream, frame, checked)
         if settle and outcome.settled:
             inbound.record(tx, stream, [StoredAck(frame.no, frame.digest, b"")])

@@ -120,16 +120,19 @@ class ConflictQueries:
 def count_open(tx: Tx) -> tuple[int, int]:
     """Return the numbers of certain and of possible open conflicts, of every kind."""
     certain, possible = conflict_store.count_open(tx)
+    certain -= len(file_conflicts.all_repeated(tx))
     return certain + file_conflicts.count_open(tx) + versions.count_open(tx), possible
 
 
 def stored_conflicts(
     tx: Tx, table_no: int | None, content_id: str | None, *, everything: bool, limit: int
 ) -> list[Conflict | FileConflict]:
-    """Return the latest conflicts of both ledgers: up to `limit` from each, or all about one content ID."""
-    most = limit if content_id is None else _NO_LIMIT
+    """Return the latest conflicts of both ledgers: enough to fill `limit`, or all about one content ID."""
+    repeated = file_conflicts.all_repeated(tx)
+    most = limit + len(repeated) if content_id is None else _NO_LIMIT
+    of_engine = conflict_store.page(tx, table_no=table_no, everything=everything, limit=most)
     found: list[Conflict | FileConflict] = [
-        *conflict_store.page(tx, table_no=table_no, everything=everything, limit=most),
+        *(each for each in of_engine if each.id not in repeated),
         *file_conflicts.page(tx, table_no=table_no, everything=everything, limit=most),
     ]
     return found if content_id is None else [each for each in found if content_id_of(each) == content_id]

@@ -1,19 +1,23 @@
 """Resolve or acknowledge a conflict at the user's request (NEOTH, `conflicts resolve`).
 
-Resolving writes the preferred value as an ordinary event, unless it is already current. Peers merge it as usual, and
-the other author can tell that its writer had seen both sides. The stored conflict keeps both original values.
+Resolving writes the preferred value as an ordinary event that includes both sides, which ends the conflict on every
+device. Without ancestry, a value that is already current is not written. The stored conflict keeps both values.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.apply.local_changes import View
+from meshnode.engine.apply.local_writes import LocalChange, may_write, require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.core.ancestry_periods import is_writing
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.sync.limits import payloads
@@ -44,16 +48,29 @@ def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
     def work(tx: Tx) -> Resolved:
         conflict, preferred = preferred_side(context, tx, conflict_id, site)
         changes = _changes(context, tx, conflict, preferred)
-        events = write_changes(context, tx, changes, changeset=True) if changes else []
+        signed = settling(context, tx, conflict, changes)
+        events = write_changes(context, tx, signed, changeset=True) if signed else []
         mark_resolved(tx, conflict, site)
-        return Resolved(conflict.id, events[-1] if events else None)
+        return Resolved(conflict.id, events[-1] if changes else None)
 
     return context.transact(work)
+
+
+def settling(context: Context, tx: Tx, conflict: Conflict, changes: Sequence[LocalChange]) -> list[LocalChange]:
+    """Make the changes that carry out a decision end its conflict everywhere. If there are none, add one."""
+    if not changes and conflict.derived and may_write(context) and is_writing(context, tx):
+        entry = context.tables.numbered(tx, conflict.table_no)
+        state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
+        # Writing the winner again could beat a later edit, or change which of two rows an adopted file shows.
+        key = queries.key_of(conflict.key_bytes)
+        changes = [LocalChange(entry.schema, entry.name, key, {} if state.exists else None, missing_ok=True)]
+    return [replace(each, view=View(settles=frozenset([conflict.id]))) for each in changes]
 
 
 def preferred_side(context: Context, tx: Tx, conflict_id: bytes, site: bytes) -> tuple[Conflict, Side]:
     """Return an unfinished conflict and this site's side of it, with its value."""
     conflict = _unfinished(tx, conflict_id)
+    # If one site wrote both, the loser comes first.
     side = next((each for each in (conflict.ours, conflict.theirs) if each.site == site), None)
     if side is None:
         raise not_a_party(site, conflict.ours.site, conflict.theirs.site)

@@ -33,6 +33,7 @@ from meshnode.features.conflicts.resolution import (
     not_a_party,
     preferred_side,
     resolve,
+    settling,
     written_cells,
 )
 from meshnode.model.conflict import ID_BYTES, Status, same_value
@@ -137,11 +138,10 @@ def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, 
     """Resolve as the file has the row: whole, even if a delete took it, and under its columns' present names."""
     conflict, preferred = preferred_side(workspace.context, workspace.tx, conflict_id, site)
     cells = written_cells(workspace.context, workspace.tx, conflict, preferred)
-    event = resolution.sign_now(
-        workspace, resolution.write_version(workspace, (conflict.table_no, conflict.key_bytes), cells)
-    )
+    changes = resolution.write_version(workspace, (conflict.table_no, conflict.key_bytes), cells)
+    event = resolution.sign_now(workspace, settling(workspace.context, workspace.tx, conflict, changes))
     mark_resolved(workspace.tx, conflict, site)
-    return event
+    return event if changes else None
 
 
 def _check_open(found: FileConflict) -> None:

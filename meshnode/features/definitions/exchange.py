@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
 from meshnode.engine.schema import column_renames
@@ -24,6 +25,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
     if create:
         DefinitionFollower(context, tx, known, shared_file=shared_file).follow(sources)
     if context.membership.retired(context.site) is None:
+        ancestry_periods.announce(context, tx)
         _publish_tables(context, tx, sources, known)
     if known != before:
         origins.write(tx, known)

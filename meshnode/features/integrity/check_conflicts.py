@@ -9,7 +9,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CodecError, CorruptStateError
 from meshnode.features.integrity.findings import Findings
-from meshnode.model.conflict import Side, conflict_id
+from meshnode.model.conflict import Side
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.store.log import event_log, removed_ranges
@@ -39,8 +39,7 @@ def is_intact(tx: Tx, wanted: bytes) -> bool:
 
 
 def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
-    ranks = conflict.ours.rank, conflict.theirs.rank
-    if conflict.id != conflict_id(entry.schema, entry.name, conflict.key_bytes, conflict.column, *ranks):
+    if conflict.identifying_ranks(entry) is None:
         yield "its id does not match its two events"
     for side, whose in ((conflict.ours, "our"), (conflict.theirs, "their")):
         if conflict.watched and not _is_here(tx, sites, conflict, side):
@@ -51,7 +50,7 @@ def _is_here(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool
     number = sites.find(tx, side.site)
     if number is not None and event_log.contains(tx, number, hlc_of_rank(side.rank), side.event_id):
         return True
-    if side is conflict.ours:
+    if side is conflict.ours and conflict.position:
         return removed_ranges.is_recorded(tx, conflict.position)
     return removed_ranges.any_recorded(tx)  # its position is unknown
 

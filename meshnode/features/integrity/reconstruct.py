@@ -42,11 +42,6 @@ def key_of(destination: ReplicatedTable, key_bytes: bytes) -> Mapping[str, KeyVa
     return key if destination.resolves(key) else None
 
 
-def ranks_of(state: RowState) -> list[Rank]:
-    """Return the ranks of the events that a row depends on."""
-    return sorted({rank for rank in (state.tombstone, state.upsert, *state.columns.values()) if rank is not None})
-
-
 def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
     """Return the event of this rank, or None if it is another device's or the row no longer has all its values."""
     if context.key is None or split_clock(rank)[2] != context.site:
@@ -80,7 +75,7 @@ def restore_own_events(context: Context, keys: Sequence[tuple[int, bytes]]) -> N
     """Put the lost own events of these rows back into the log; rows are given by table number and key bytes."""
     with context.transaction() as tx:
         found = filter(None, (_load(context, tx, *key) for key in dict.fromkeys(keys)))
-        events = [event for row in found for rank in ranks_of(row.state) if (event := reconstruct(context, row, rank))]
+        events = [event for row in found for rank in row.state.ranks() if (event := reconstruct(context, row, rank))]
         replay(context, tx, sorted(events, key=lambda event: event.rank))
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Final
 
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.missed_events import RESUMED
@@ -27,7 +28,7 @@ from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
 from meshnode.features.integrity.salvage_tables import TableCopier
 from meshnode.model.formatting import pluralize
-from meshnode.model.hlc import ZERO, Hlc, hlc_of_rank
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
@@ -249,12 +250,15 @@ class Rebuilder:
                 shapes.write_progress(tx, row["no"], progress._replace(top=top))
 
     def _restore_conflicts(self, context: Context, tx: Tx) -> None:
-        own, kept = context.sites.number(tx, context.site), 0
-        tx.execute("DELETE FROM meshnode_conflicts")
+        kept = conflict_store.last_change(tx)
+        tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")
         for row in self._source.rows(tx, "meshnode_conflicts"):
             try:
                 with tx.savepoint():
-                    row["position"] = event_log.position_of(tx, own, hlc_of_rank(row["ours"]), row["ours"][32:]) or 1
+                    # A conflict that the replay has not derived again may have the only copy of its values.
+                    row["derived"] = tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (row["id"],)).rowcount
+                    row["no"] = None
+                    row["position"] = next(event_log.positions_of(tx, [row["ours"]]), 1)
                     row["their_no"] = context.sites.find(tx, row["theirs"][16:32])
                     if not (insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])):
                         raise ValueError("damaged conflict")

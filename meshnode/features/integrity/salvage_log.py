@@ -9,7 +9,7 @@ from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.errors import EnvelopeError
 from meshnode.features.integrity.check_state import UNREADABLE
-from meshnode.features.integrity.reconstruct import Row, key_of, ranks_of, reconstruct, replay
+from meshnode.features.integrity.reconstruct import Row, key_of, reconstruct, replay
 from meshnode.features.integrity.salvage_reader import Salvage
 from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.model.event import Event, open_event_untrusted
@@ -82,7 +82,7 @@ class LogSalvage:
             try:
                 key, state = key_of(destination, row["key"]), row_states.unpack_state(row["state"])
                 stored = (destination.no, row["key"], row["state"], row["reason"])
-                plausible = all(self._is_plausible(rank) for rank in ranks_of(state))
+                plausible = all(self._is_plausible(rank) for rank in state.ranks())
             except UNREADABLE:
                 self._source.damaged.add("meshnode_rows")
                 continue
@@ -93,7 +93,7 @@ class LogSalvage:
         return self._context.membership.key_of(split_clock(rank)[2]) is not None
 
     def _reconstruct_own(self, row: Row) -> None:
-        for rank in ranks_of(row.state):
+        for rank in sorted(row.state.ranks()):
             if split_clock(rank)[2] != self._context.site or "meshnode_log" not in self._source.damaged:
                 continue
             if self._tx.execute("SELECT 1 FROM meshnode_salvaged WHERE rank = ?", (rank,)).fetchall():

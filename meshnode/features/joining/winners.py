@@ -94,11 +94,7 @@ def _ranks(tx: Tx, table_no: int) -> Iterator[tuple[int, bytes, Rank, int]]:
     while page := row_states.page(tx, table_no, after, ROWS_LOOKED_AT):
         after = page[-1][0]
         for key_bytes, state, _ in page:
-            yield from ((table_no, key_bytes, rank, event_log.APPLIED) for rank in _ranks_of(state))
-
-
-def _ranks_of(state: RowState) -> set[Rank]:
-    return set(filter(None, (state.tombstone, state.upsert, *state.columns.values())))
+            yield from ((table_no, key_bytes, rank, event_log.APPLIED) for rank in state.ranks())
 
 
 class _TableWinners:
@@ -117,7 +113,7 @@ class _TableWinners:
     def of_row(self, key_bytes: bytes, events: Iterable[tuple[Rank, int | None, int]]) -> Iterator[Winner]:
         """Yield the winners among a row's events, given from the highest rank down with their log positions."""
         state = row_states.get(self._tx, self._no, key_bytes) or RowState()
-        in_state, seen, deleted, first = _ranks_of(state), set[str](), False, True
+        in_state, seen, deleted, first = state.ranks(), set[str](), False, True
         waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)  # dropped, as `leave_content` confirmed
         for rank, position, log_state in events:
             if (deleted or rank in waiting) and rank not in in_state:

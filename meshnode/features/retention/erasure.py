@@ -37,7 +37,7 @@ from meshnode.store.log import changes, event_log, held, notices, removed_ranges
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
-from meshnode.store.tables import adopted_files, row_states, skipped_versions, withholding
+from meshnode.store.tables import adopted_files, row_heads, row_states, skipped_versions, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 from meshnode.store.tables.token_keys import complete_key
@@ -151,6 +151,7 @@ def _forget_row(
     adopted_files.request_erasure(tx, destination.no)
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
+    row_heads.remove(tx, destination.no, key_bytes)
     waiting_rows.remove(tx, destination.no, key_bytes)
     skipped_versions.remove(tx, (destination.no, key_bytes))
     while garbage.collect(tx, context.env.wall_ms()):

@@ -97,13 +97,18 @@ class RowFilter:
 
     def __init__(self, filters: NeededByRow, key: bytes, state: RowState, waiting: Sequence[Event]) -> None:
         self._ranks = {event.rank for event in waiting}
+        # Heads are derived as events are merged, so until then any of several authors' events may be one.
+        self._may_conflict = len({event.site for event in waiting}) > 1 or any(event.ancestry for event in waiting)
         self._merged = self._waiting = filters.of(key, state), state
         if waiting:
             final = fold(state.copy(), ((event.rank, event.columns) for event in waiting)).state
             self._waiting = filters.of(key, final), final
 
-    def examine(self, event: Event) -> tuple[bool, set[Blob], RowState]:
+    def examine(self, event: Event, heads: Collection[Rank]) -> tuple[bool, set[Blob], RowState]:
         """Return whether the next lower event is needed, its unneeded blobs, and the state that it was judged by."""
         events, state = self._waiting if event.rank in self._ranks else self._merged
-        unneeded = events.unneeded_blobs(event) if event.referring else set()
-        return events.needs(event), unneeded, state
+        is_head = event.rank in heads or (self._may_conflict and event.rank in self._ranks)
+        if event.is_annotation:
+            return is_head or event.rank == state.upsert, set(), state
+        unneeded = events.unneeded_blobs(event) if event.referring and not is_head else set()
+        return events.needs(event) or is_head, unneeded, state

@@ -31,7 +31,7 @@ from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_heads, row_states
 from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.store.tables.value_lookup import waiting_events
 
@@ -156,6 +156,7 @@ class Sweep:
                 state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 self._in_deleted_row = state.tombstone is not None
                 restorable = self._in_deleted_row and conflicts.restores((self._table_no, key))
+                heads = row_heads.get(tx, self._table_no, key)
                 current = (
                     key,
                     reason is not None or key in waiting or restorable,
@@ -165,7 +166,7 @@ class Sweep:
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
                 self._needed[key] = RowFilter(filters, key, state, unmerged), content.events(key)
             (row, unconfirmed), (_, only_in_log, contested) = self._needed[key], current
-            needed, unneeded, outcome = row.examine(event)
+            needed, unneeded, outcome = row.examine(event, heads)
             if event.rank in contested or event.rank in unconfirmed:
                 continue
             if unneeded and self._choice(event, Row(needed=False, only_in_log=only_in_log)):

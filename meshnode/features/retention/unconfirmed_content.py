@@ -46,7 +46,7 @@ class UnconfirmedContent:
         """
         if not (self._has_blobs and references.of_row_exist(self._tx, self._table_no, key)):
             return set()
-        events = event_log.of_row(self._tx, self._table_no, key)
+        events = event_log.of_row(self._tx, self._table_no, key, annotations=True)
         last_writes = {event.site: event for _, event in events}
         kept: set[Rank] = set()
         for site, (site_no, allowed) in self._members.items():

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
+from meshnode.engine.apply.local_changes import View
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError
@@ -201,21 +202,23 @@ class _Plan:
         }
         if not columns:
             return []
+        stale: list[str] = []
         if before.row is None or before.dead is not None:
             tombstone = None if stored is None or at in self._rows else stored.state.tombstone
             if stored is None or tombstone is None or tombstone[SITE_OF_RANK] == self._context.site:
                 raise no_row_to_edit(table.destination.text, change.key)
             self.unseen.add_delete(table, stored)
+            stale += stored.state.cleared(columns)
             change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
         else:
             self._rows[at] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
             written = (name for name in columns if name in stored.state.columns)
-            row = stored.row
-            self.unseen.add_cells(
-                table, stored, [name for name in written if _differs(row, name, base.get(name), write)]
-            )
-        return [replace(change, columns=columns)]
+            changed = [name for name in written if _differs(stored.row, name, base.get(name), write)]
+            self.unseen.add_cells(table, stored, changed)
+            stale += [name for name in changed if stored.state.columns[name][SITE_OF_RANK] != self._context.site]
+        # The base shows only the winners, so the edit ends no conflict.
+        return [replace(change, columns=columns, view=View({name: base.get(name) for name in stale}))]
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:

@@ -1,4 +1,4 @@
-"""Keep what an edit overwrites without having seen it, as a conflict.
+"""Keep what an edit overwrites without having seen it, as a conflict, where ancestry cannot show that.
 
 The edit is signed after the writes that arrived since its base was read, so it would pass for a deliberate replacement.
 """
@@ -10,8 +10,10 @@ from typing import NamedTuple
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.detection import ConflictDetector
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.engine.core.context import Context
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
+from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.value_lookup import lookup_values
@@ -37,15 +39,23 @@ class UnseenWrites:
         key, conflicts = stored.key_bytes, conflict_store.watched(self._tx, table.destination.no, stored.key_bytes)
         for name in columns:
             rank = stored.state.columns[name]
-            sides = [each.theirs for each in conflicts if each.column == name and each.status is Status.OPEN]
+            sides = [
+                each.theirs
+                for each in conflicts
+                if each.column == name and each.status is Status.OPEN and not each.derived
+            ]
             if rank[SITE_OF_RANK] != self._context.site and stored.row is not None:
                 logged = lookup_values(self._tx, self._context.sites, {name: rank})
                 sides.append(Side(rank, logged.get(name, stored.row.columns[name])))
-            self._found += [_Unseen(table, key, name, side) for side in sides]
+            self._found += [_Unseen(table, key, name, side) for side in sides if self._needs_record(side.rank)]
 
     def add_delete(self, table: queries.Table, stored: queries.StoredRow) -> None:
         assert stored.state.tombstone is not None
-        self._found.append(_Unseen(table, stored.key_bytes, None, Side(stored.state.tombstone, None)))
+        if self._needs_record(stored.state.tombstone):
+            self._found.append(_Unseen(table, stored.key_bytes, None, Side(stored.state.tombstone, None)))
+
+    def _needs_record(self, rank: Rank) -> bool:
+        return not derives_conflict_with(self._context, self._tx, rank)
 
     def record(self) -> None:
         """Record a conflict between each of those writes and the one that has replaced it."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, NoReturn, TypeAlias
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.blobs import REFERENCE_SUFFIX
-from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
+from meshnode.model.event import ANCESTRY_CELL, Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import references
 from meshnode.store.log import changes, event_counts
@@ -86,10 +86,11 @@ def with_references(tx: Tx) -> Iterator[NewEvent]:
             yield position, site_no, table_no, state, event
 
 
-def of_row(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, Event]]:
+def of_row(tx: Tx, table_no: int, key_bytes: bytes, *, annotations: bool = False) -> list[tuple[int, Event]]:
     """Return the position and event of each logged write or delete of a row, in rank order."""
     found = ((position, parse(data)) for position, data in row_hashes.candidates(tx, table_no, key_bytes))
-    return sorted((each for each in found if each[1].key_bytes == key_bytes), key=lambda each: each[1].rank)
+    wanted = (each for each in found if each[1].key_bytes == key_bytes and (annotations or not each[1].is_annotation))
+    return sorted(wanted, key=lambda each: each[1].rank)
 
 
 def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
@@ -132,16 +133,27 @@ def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
 
 def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
     """Yield the positions of the events whose site, clock and id prefix match a rank, without reading the events."""
-    parts = (_RANK.unpack_from(rank) for rank in ranks if len(rank) == RANK_BYTES)  # a damaged one matches nothing
-    wanted = [(site, to_sql(physical), to_sql(logical), prefix) for physical, logical, site, prefix in parts]
+    return _select_by_rank(tx, ranks, "position", "TRUE")
+
+
+def with_ancestry(tx: Tx, ranks: Iterable[Rank]) -> Iterator[Rank]:
+    """Yield those of these ranks whose event may have an ancestry cell, without parsing the events."""
+    return _select_by_rank(tx, ranks, "column5", f"instr(event, x'{ANCESTRY_CELL.encode().hex()}')")
+
+
+def _select_by_rank(tx: Tx, ranks: Iterable[Rank], result: str, where: str) -> Iterator[Any]:
+    parts = ((rank, _RANK.unpack_from(rank)) for rank in ranks if len(rank) == RANK_BYTES)  # skip a damaged one
+    wanted = [
+        (site, to_sql(physical), to_sql(logical), prefix, rank) for rank, (physical, logical, site, prefix) in parts
+    ]
     for values, parameters in bulk.values_lists(wanted):
         found = tx.execute(
-            f"SELECT position FROM ({values}) CROSS JOIN meshnode_sites ON site = column1"  # noqa: S608  # placeholders
+            f"SELECT {result} FROM ({values}) CROSS JOIN meshnode_sites ON site = column1"  # noqa: S608  # placeholders
             " CROSS JOIN meshnode_log INDEXED BY meshnode_log_clock"
-            " ON site_no = no AND physical = column2 AND logical = column3 AND id_prefix = column4",
+            f" ON site_no = no AND physical = column2 AND logical = column3 AND id_prefix = column4 WHERE {where}",
             parameters,
         )
-        yield from (position for (position,) in found.fetchall())
+        yield from (each for (each,) in found.fetchall())
 
 
 def origin_of(tx: Tx, position: int) -> tuple[int, int, Hlc] | None:

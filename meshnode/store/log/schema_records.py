@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError
+from meshnode.model.ancestry import NODE_FILE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.schema_codec import SchemaRecord, parse_schema_record_untrusted, split_schema_record_untrusted
 from meshnode.model.schema_records import HistoryCut, Published, TableDefinition, VersionChange
@@ -18,6 +19,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
 
 _GENERATION: Final = "schema_generation"
+_VERSIONS: Final = "name IS NULL ORDER BY signer, issued, record_id"
 _CLOCK: Final = struct.Struct(">QQ")
 _CACHED_BYTES: Final = 4096  # larger records are parsed each time, which bounds the cache's memory
 
@@ -35,8 +37,13 @@ def definitions(tx: Queryable) -> list[Published[TableDefinition]]:
 
 
 def version_changes(tx: Queryable) -> list[Published[VersionChange]]:
-    """Return all version changes, each signer's in the order in which it issued them."""
-    return _read(tx, "name IS NULL ORDER BY signer, issued, record_id")
+    """Return the version changes of adopted files, each signer's in the order in which it issued them."""
+    return [each for each in _read(tx, _VERSIONS) if each.body.file != NODE_FILE]
+
+
+def announcements(tx: Queryable) -> list[Published[VersionChange]]:
+    """Return the announcements of ancestry periods, in the same order."""
+    return [each for each in _read(tx, _VERSIONS) if each.body.file == NODE_FILE]
 
 
 def definition_by(tx: Queryable, signer: bytes, schema: str, table: str) -> TableDefinition | None:

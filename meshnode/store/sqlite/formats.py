@@ -654,6 +654,28 @@ ALTER TABLE meshnode_changes ADD COLUMN position INTEGER;
 CREATE INDEX meshnode_changes_position ON meshnode_changes (position) WHERE position NOT NULL;
 """
 
+_FORMAT_12 = """
+CREATE TABLE meshnode_heads (         -- what a row's conflicts follow from, besides its winners (row_heads.py)
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    ranks BLOB NOT NULL,
+    PRIMARY KEY (table_no, key)
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_old_members (   -- sites that may run a release without ancestry (ancestry_periods.py)
+    site BLOB PRIMARY KEY
+) WITHOUT ROWID;
+INSERT INTO meshnode_old_members SELECT site FROM meshnode_keyring;
+
+-- 1 while the conflict follows from ancestry. Neither side need be this node's then.
+ALTER TABLE meshnode_conflicts ADD COLUMN derived INTEGER NOT NULL DEFAULT 0;
+-- In a derived conflict with a delete, a CBOR map from each written column to the rank of its event
+ALTER TABLE meshnode_conflicts ADD COLUMN cells BLOB;
+CREATE INDEX meshnode_conflicts_derived ON meshnode_conflicts (table_no, key) WHERE derived = 1;
+DROP INDEX meshnode_conflicts_site;
+CREATE INDEX meshnode_conflicts_site ON meshnode_conflicts (their_no, status, no) WHERE derived = 0;
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -666,4 +688,5 @@ MIGRATIONS: Final = (
     _FORMAT_9,
     _FORMAT_10,
     _FORMAT_11,
+    _FORMAT_12,
 )

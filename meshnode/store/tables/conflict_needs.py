@@ -4,7 +4,8 @@ Compaction, eviction, blob collection and downloads all ask here. There are two 
 and copies their values only if they are small. That of adopted files holds its values whole. In both, an attachment is
 only a description, and bringing back a deleted row takes values from the log.
 
-An acknowledged conflict gives up its events. It keeps its deleted rows, and the attachments that it describes.
+An acknowledged conflict keeps its deleted rows, and the attachments that it describes. Its events stay only as heads
+(`row_heads.py`), for the devices that still list it.
 """
 
 from __future__ import annotations
@@ -22,14 +23,15 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables import pending_rows, row_heads, row_states
 from meshnode.store.tables.deleted_parents import with_deleted_parents
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.whole_rows import undeleted
 
 _OF_ENGINE: Final = """
-    SELECT table_no, key, status = 'open', column_name, ours, theirs, our_value NOT NULL AND their_value NOT NULL
+    SELECT table_no, key, status = 'open', column_name, ours, theirs, our_value NOT NULL AND their_value NOT NULL,
+        derived
     FROM meshnode_conflicts WHERE watched = 1 AND (status = 'open' OR column_name IS NULL)"""
 _OF_FILES: Final = """
     SELECT table_no, key, status = 'open', active FROM meshnode_file_conflicts
@@ -45,6 +47,7 @@ class _Conflict(NamedTuple):
     column: str | None = None  # None if resolving it may bring back the whole row
     sides: tuple[Rank, ...] = ()
     has_values: bool = True  # the ledger holds the values of both sides
+    is_derived: bool = False
     hides_row: bool = False
 
 
@@ -84,6 +87,8 @@ class ConflictNeeds:
             return {event.rank for event in self._log(row)}
         has_blobs = references.of_row_exist(self._tx, *row)
         ranks = {rank for each in conflicts if has_blobs or not each.has_values for rank in each.sides}
+        if any(each.is_derived for each in conflicts):
+            ranks |= self._heads(row)
         # A blob is served and downloaded only while an event refers to it.
         if has_blobs and (described := self._described.get(row)):
             ranks.update(event.rank for event in self._log(row) if described & blobs_in((event.columns or {}).values()))
@@ -102,8 +107,9 @@ class ConflictNeeds:
         on_row = [each for each in conflicts if each.column is None]
         if on_row or ((conflicts or row not in self._conflicts) and self.restores(row)):
             events, sides = self._log(row), {rank for each in on_row for rank in each.sides}
+            sides |= row_heads.get(self._tx, *row)
             values += [value for event in events if event.rank in sides for value in (event.columns or {}).values()]
-            values += undeleted(events).values()
+            values += undeleted(each for each in events if not each.is_annotation).values()
         return blobs_in(values) | (self._described.get(row, set()) if conflicts else set())
 
     def attachments(self) -> set[Blob]:
@@ -114,13 +120,19 @@ class ConflictNeeds:
         return [each for each in self._conflicts.get(row, ()) if each.is_open]
 
     def _log(self, row: RowId) -> list[Event]:
-        return [event for _, event in event_log.of_row(self._tx, *row)]
+        return [event for _, event in event_log.of_row(self._tx, *row, annotations=True)]
+
+    def _heads(self, row: RowId) -> set[Rank]:
+        state = row_states.get(self._tx, *row)
+        return row_heads.get(self._tx, *row) | (state.ranks() if state else set())
 
     @cached_property
     def _conflicts(self) -> dict[RowId, list[_Conflict]]:
         found = defaultdict(list)
-        for table_no, key, is_open, column, ours, theirs, has_values in self._tx.execute(_OF_ENGINE):
-            found[table_no, key].append(_Conflict(bool(is_open), column, (ours, theirs), bool(has_values)))
+        for table_no, key, is_open, column, ours, theirs, has_values, derived in self._tx.execute(_OF_ENGINE):
+            found[table_no, key].append(
+                _Conflict(bool(is_open), column, (ours, theirs), bool(has_values), bool(derived))
+            )
         for table_no, key, is_open, active in self._tx.execute(_OF_FILES):
             found[table_no, key].append(_Conflict(bool(is_open), hides_row=bool(active)))
         return dict(found)

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from meshnode.model.conflict import Side, WrittenValue
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.tokens import with_lost_values
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
@@ -34,6 +35,9 @@ def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> S
     """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it."""
     if side.kept:
         return side
+    if side.cells is not None:
+        cells = lookup_values(tx, sites, side.cells)
+        return Side(side.rank, cells) if len(cells) == len(side.cells) else side
     event = lookup_event(tx, sites, side.rank)
     if event is None or not event.columns:
         return side
@@ -58,10 +62,11 @@ def _current_columns(tx: Tx, event: Event) -> Mapping[str, Cell]:
     """Return an event's columns under the names that its table has now."""
     entry = TableNumbers().entry(tx, event.schema, event.table)
     known = renames.read(tx, entry.no)
+    columns = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
     if not known:
-        return event.columns or {}
+        return columns
     names = {name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (entry.text,))}
-    return renames.with_current_names(event.columns or {}, renames.aliases(known, names))
+    return renames.with_current_names(columns, renames.aliases(known, names))
 
 
 def waiting_events(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> list[Event]:

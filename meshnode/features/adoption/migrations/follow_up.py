@@ -61,7 +61,7 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
         editor = _last_editor(workspace, conflict)
         if editor not in (conflict.ours.rank[SITE_OF_RANK], conflict.theirs.rank[SITE_OF_RANK]):
             return []
-        ours = editor != workspace.context.site
+        ours = editor != conflict.ours.site
         theirs = not ours
     elif column in provenance.rewritten:
         if theirs and _converts_unseen_edit(workspace, conflict):
@@ -71,6 +71,8 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     if has_won and not theirs:
         return []  # the other device restores its edit, which ends the conflict
     if not has_won and not ours:
+        if conflict.derived and conflict.ours.site != workspace.context.site:
+            return []
         is_current = (stored.latest if column is None else stored.state.columns.get(column)) == conflict.theirs.rank
         is_old_format = column is not None and provenance.order(conflict.ours.rank) is Order.OLDER
         if not (is_current and conflict.ours.kept) or is_old_format or (column is None and conflict.ours.is_write):

@@ -190,13 +190,13 @@ class Contest:
         is_edited = has_edited_dropped(self._table, self._stored, self._site, rank)
         if is_edited and is_derived(self._binding, self._base, name):
             return True
-        return any(each.theirs.rank == rank for each in self._open_conflicts(name))
+        return any(each.theirs.rank == rank and each.ours.site == self._site for each in self._open_conflicts(name))
 
     def _keep_open_conflicts(self, name: str) -> None:
         """Record a cell's undecided conflicts again, with the converted value as their winner."""
         for each in self._open_conflicts(name):
             loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
-            if each.certain and not self._provenance.is_generated(name, loser.rank, loser.value):
+            if each.certain and not each.derived and not self._provenance.is_generated(name, loser.rank, loser.value):
                 versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.own.get(name))
                 self._losers.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}, replaces=each.id))
 

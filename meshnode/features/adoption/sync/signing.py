@@ -21,6 +21,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
 from meshnode.features.adoption.sync.signing_queue import SigningPage
 from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped
+from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.store.log import held
@@ -88,11 +89,11 @@ def _settle(
 ) -> list[LocalChange]:
     """Update a queued row's base, record its conflicts and add its doubts to `found`. Return the changes to sign."""
     tx, table = workspace.tx, workspace.tables[row[0]]
-    base = page.base(row)
+    base, stored = page.base(row), page.stored(row)
     if base is None or base.unsigned is None:
         outcome = _Outcome(base)
     else:
-        outcome = _RowSigner(workspace, row, base, page.stored(row), at_ms).decide(base.unsigned)
+        outcome = _RowSigner(workspace, row, base, stored, at_ms).decide(base.unsigned)
         if not allowed and base.unsigned == Unsigned(Action.UPDATE):  # it only says which rows its references mean
             outcome.changes.clear()
     if (outcome.changes or outcome.losers.doubts) and not allowed:
@@ -109,10 +110,11 @@ def _settle(
         page.flush()
         workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
     found += outcome.losers.doubts
-    for column, ours, theirs in outcome.losers.conflicts:
-        file_conflicts.keep_value(
-            tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms
-        )
+    if base is not None and base.unsigned is not None and stored is not None:
+        view = RowView(workspace, row, stored, base.values, outcome.changes)
+        for column, ours, theirs in outcome.losers.conflicts:
+            view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, base.unsigned.written)
+        outcome.changes = view.changes()
     if base is not None and outcome.base is None:
         file_conflicts.keep_deleted_row(tx, row, base.values)
     if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:

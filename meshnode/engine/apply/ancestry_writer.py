@@ -1,0 +1,203 @@
+"""Give local writes their ancestry, from what their authors had seen (profile §27.3)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import reduce
+from operator import or_
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.derivation import id_of
+from meshnode.engine.core.ancestry_periods import periods
+from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.limits import PAYLOAD_COLUMNS
+from meshnode.merge.heads import Kind, RowHeads, Write
+from meshnode.merge.rows import RowState
+from meshnode.model import ancestry
+from meshnode.model.ancestry import NOTHING, Claim, Claims, Ranges, Reading, reading_of
+from meshnode.model.conflict import SITE_OF_RANK, Status, same_value
+from meshnode.model.event import encode_key
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import lost_name
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import row_heads, row_states
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.row_heads import HeadReader, written_cells
+
+
+class _Row(NamedTuple):
+    entry: TableEntry
+    table: ReplicatedTable
+    key: bytes
+    state: RowState
+    further: set[Rank]  # see `row_heads`
+
+
+class _Unmerged(NamedTuple):
+    """What the changes to a row have claimed that are signed, or about to be, and may not be in the store yet."""
+
+    claims: dict[str | None, Claim]
+    is_deleted: bool
+
+
+class AncestryWriter:
+    """Works through the changes of one transaction, a page at a time. `start` is that of the site's period."""
+
+    def __init__(self, context: Context, tx: Tx, start: Reading, default_view: View) -> None:
+        self._context = context
+        self._tx = tx
+        self._start = start
+        self._default_view = default_view
+        self._periods = periods(context, tx)
+        self._unmerged: dict[tuple[int, bytes], _Unmerged] = {}
+
+    def rewrite(self, changes: Sequence[LocalChange]) -> dict[int, list[LocalChange]]:
+        """Return what to sign instead of each change that may not have the default ancestry, by its index."""
+        by_table: dict[tuple[str, str], list[int]] = {}
+        for index, change in enumerate(changes):
+            by_table.setdefault((change.schema, change.table), []).append(index)
+        rewritten = {}
+        for name, indexes in by_table.items():
+            entry = self._context.tables.entry(self._tx, *name)
+            table = self._context.destination(self._tx, entry)
+            if table is None:
+                continue  # ingest refuses the write
+            keys = [encode_key(changes[index].key) for index in indexes]
+            with_view = {key for index, key in zip(indexes, keys, strict=True) if changes[index].view is not None}
+            rows = self._shared_rows(entry, table, keys, with_view)
+            for index, key in zip(indexes, keys, strict=True) if rows else ():
+                if key in rows:
+                    rewritten[index] = list(self._rewrite(rows[key], changes[index]))
+        return rewritten
+
+    def _shared_rows(
+        self, entry: TableEntry, table: ReplicatedTable, keys: Sequence[bytes], with_view: set[bytes]
+    ) -> dict[bytes, _Row]:
+        """Load the rows that have more to include than this site's writes of this period."""
+        states = {key: state for key, (state, _) in row_states.load(self._tx, table.no, keys).items()}
+        if not states:
+            return {}
+        entries = row_heads.load(self._tx, table.no, list(states))
+        ranks = {key: state.ranks() for key, state in states.items()}
+        site, start = self._context.site, self._start
+        own = {
+            rank for each in ranks.values() for rank in each if rank[SITE_OF_RANK] == site and reading_of(rank) > start
+        }
+        own.difference_update(list(event_log.with_ancestry(self._tx, own)))
+        return {
+            key: _Row(entry, table, key, state, entries.get(key, set()))
+            for key, state in states.items()
+            if key in entries or key in with_view or not ranks[key] <= own
+        }
+
+    def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
+        columns, view = change.columns, change.view or self._default_view
+        if columns is not None and len(columns) == PAYLOAD_COLUMNS:  # no room for the ancestry cell
+            *most, last = columns.items()
+            for part in (most, [last]):
+                yield from self._rewrite(row, replace(change, columns=dict(part)))
+            return
+        earlier = self._unmerged.get((row.table.no, row.key), _Unmerged({}, is_deleted=False))
+        if columns is None and earlier.is_deleted:  # the mark of a key change, which shares the first delete's carrier
+            yield change
+            return
+        is_annotation = columns is None or (not columns and bool(change.lost or view.settles))
+        written = change.lost or ({} if is_annotation else written_cells(columns or {}))
+        claims = self._claims(row, change, view, written)
+        for column in claims:
+            if (before := earlier.claims.get(column, earlier.claims.get(None))) is not None:
+                claims[column] = Claim(
+                    min(before.own_after, claims[column].own_after), before.others | claims[column].others
+                )
+        self._unmerged[row.table.no, row.key] = _Unmerged({**earlier.claims, **claims}, columns is None)
+        is_default = all(each.is_default(self._start) for each in claims.values()) and not change.lost
+        if is_default and (columns is None or (not is_annotation and claims.keys() <= written.keys())):
+            yield change
+        elif is_annotation:
+            cell = ancestry.encode({None: Claim(self._start), **claims}, is_annotation=True)
+            yield replace(change, columns={lost_name(name): each for name, each in written.items()}, ancestry=cell)
+            if columns is None:
+                yield change
+        else:
+            yield replace(change, ancestry=ancestry.encode(_without_common_names(claims, written)))
+
+    def _claims(
+        self, row: _Row, change: LocalChange, view: View, written: Mapping[str, object]
+    ) -> dict[str | None, Claim]:
+        """Return what a change includes in each column that it writes, and in those whose conflicts it ends."""
+        heads = self._heads(row, written, whole=change.columns is None or bool(view.stale))
+        replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
+        seen = self._seen_in_conflicts(row, heads, view, replaced)
+        for column in replaced:
+            seen.setdefault(column, []).extend(_seen(heads, column, view))
+        return {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
+
+    def _heads(self, row: _Row, columns: Iterable[str], *, whole: bool) -> RowHeads:
+        reader = HeadReader(self._tx, self._context.sites, row.table, self._periods)
+        with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not keep its row from being written
+            if not whole:
+                heads = reader.among(row.state, row.further)
+                if all(each is None or each.claims is not None for each in map(heads.winner, columns)):
+                    return heads
+            return reader.of_history(row.key, row.state)
+        return reader.of_events(row.state, ())
+
+    def _seen_in_conflicts(
+        self, row: _Row, heads: RowHeads, view: View, replaced: Sequence[str | None]
+    ) -> dict[str | None, list[Write]]:
+        """Return the losing heads of the conflicts that a write ends, by column."""
+        clashes, seen = heads.clashes(row.table.columns), dict[str | None, list[Write]]()
+        stored = conflict_store.derived(self._tx, row.table.no, row.key) if clashes else []
+        dismissed = {each.id for each in stored if each.status is not Status.OPEN}
+        for clash in clashes:
+            conflict_id, is_touched = id_of(row.entry, row.key, clash), clash.column in (None, *replaced)
+            is_settled = conflict_id in view.settles
+            if not (is_settled or (is_touched and (view.sees_conflicts or conflict_id in dismissed))):
+                continue
+            for column, head in clash.heads.items():
+                takes_all = is_settled and clash.column is not None
+                losers = (each for each in heads.heads(column) if each is not heads.winner(column))
+                seen.setdefault(column, []).extend(
+                    each for each in losers if takes_all or column not in each.cells or each.agrees_with(head, column)
+                )
+        return seen
+
+    def _claim(self, row: _Row, heads: RowHeads, column: str | None, seen: Sequence[Write]) -> Claim:
+        included = reduce(or_, (each.included(column) for each in seen), NOTHING)
+        # A write without ancestry stands for all before it, and other devices may have some of those without it.
+        opaque = max((each.rank for each in seen if each.claims is None), default=b"")
+        for rank in {*row.further, *(each.rank for each in heads.writes)} if opaque else ():
+            if rank <= opaque and (start := self._periods.start(rank)) is not None:
+                included |= Ranges.up_to(rank, start)
+        site = self._context.site
+        unseen = (each for each in heads.history(column) if each.site == site and each.rank not in included)
+        own_after = max([self._start, *(reading_of(each.rank) for each in unseen if each in heads.heads(column))])
+        return Claim(own_after, included.until(own_after, site))
+
+
+def _seen(heads: RowHeads, column: str | None, view: View) -> list[Write]:
+    """Return the writes that the author of a change has seen in a column."""
+    if column is not None and column in view.stale:
+        values = (each for each in heads.history(column) if each.kind is Kind.UPSERT and column in each.cells)
+        shown = (each for each in values if each.is_logged and same_value(each.cells[column], view.stale[column]))
+        return [each for each in shown if each is not heads.winner(column)][:1]
+    winner = heads.winner(column)
+    if winner is None or column is None:
+        return heads.heads(column)
+    # A head without a value has nothing to lose, and neither has one with the value that is shown.
+    harmless = (each for each in heads.heads(column) if column not in each.cells or each.agrees_with(winner, column))
+    return [winner, *(heads.heads(column) if view.sees_conflicts else harmless)]
+
+
+def _without_common_names(claims: Claims, written: Mapping[str, object]) -> Claims:
+    """Make the claim of an upsert's first column the one that needs no names."""
+    common = claims[next(iter(written))]
+    return {None: common, **{name: each for name, each in claims.items() if each != common or name not in written}}

@@ -1,0 +1,31 @@
+"""A local write before it is signed, and what its author was looking at."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from meshnode.model.event import Cell, KeyValue
+
+
+class View(msgspec.Struct, frozen=True):
+    """What the author of a write had seen of its row. By default that is the current values, and no conflict."""
+
+    stale: Mapping[str, Any] = {}  # the columns whose current version it had not seen, with the values that it had
+    sees_conflicts: bool = False  # the write ends the conflicts about its columns, and those about the row
+    settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
+
+
+class LocalChange(msgspec.Struct, frozen=True, gc=False):
+    """A write to one row. Only the given columns change; `columns=None` deletes the row."""
+
+    schema: str
+    table: str
+    key: Mapping[str, KeyValue]
+    columns: Mapping[str, Cell] | None
+    missing_ok: bool = False  # for a delete: the row need not exist
+    view: View | None = None  # None for the default of the write's source
+    lost: Mapping[str, Cell] | None = None  # values that have lost already; only a delete or an empty write has any
+    ancestry: bytes | None = None  # the cell that says what the write includes; the engine fills it in

@@ -1,0 +1,194 @@
+"""Keep the ledger equal to the conflicts that follow from ancestry (`merge/heads.py`).
+
+The ledger only indexes them, and adds this device's acknowledgements. A row is derived again whenever new events do
+anything but replace its winners.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
+from meshnode.engine.conflicts.detection import WatchedRows, trim_ledger
+from meshnode.engine.core.ancestry_periods import periods
+from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError, EnvelopeError
+from meshnode.limits import HEADS_PER_ROW
+from meshnode.merge.heads import KEY_ONLY, Clash, Kind, RowHeads, Write
+from meshnode.merge.rows import RowState, fold
+from meshnode.model.conflict import SITE_OF_RANK, Side, Status, conflict_id
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import row_heads
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.row_heads import HeadReader
+
+
+def id_of(entry: TableEntry, key: bytes, clash: Clash) -> bytes:
+    return conflict_id(entry.schema, entry.name, key, clash.column, clash.rank, clash.rank)
+
+
+class Derivation:
+    """Derives the conflicts of one table within one transaction. `local` says that the events are written here."""
+
+    def __init__(
+        self, context: Context, tx: Tx, entry: TableEntry, table: ReplicatedTable, *, local: bool = False
+    ) -> None:
+        self._context = context
+        self._tx = tx
+        self._entry = entry
+        self._table = table
+        self._ending = Status.RESOLVED, WRITTEN_HERE if local else OVERWRITTEN
+        self._periods = periods(context, tx)
+        self._reader = HeadReader(tx, context.sites, table, self._periods)
+        self._closed_with: set[int] = set()  # site numbers
+
+    def add_events(
+        self, events: Mapping[bytes, Sequence[tuple[Rank, Event]]], before: Mapping[bytes, tuple[RowState, str | None]]
+    ) -> None:
+        """Take account of merged events, given by row together with the rows' earlier states."""
+        entries = row_heads.load(self._tx, self._table.no, list(before))
+        for key, ranked in events.items():
+            if key not in before and len(ranked) == 1 and ranked[0][1].ancestry is None:
+                continue
+            state = before[key][0] if key in before else RowState()
+            if key in entries or not (self._is_one_run(state, ranked) or self._replace_winners(state, ranked)):
+                self._derive(key, state, entries.get(key), [event for _, event in ranked])
+        self._trim()
+
+    def rebuild(self, states: Mapping[bytes, RowState]) -> None:
+        """Derive rows from their whole history, after events were taken back or the table has changed."""
+        self._ending = Status.WITHDRAWN, conflict_store.TAKEN_BACK
+        entries = row_heads.load(self._tx, self._table.no, list(states))
+        for key, state in states.items() if self._periods.latest else ():
+            self._derive(key, state, entries.get(key), [])
+        self._trim()
+
+    # --- The common cases, which need no earlier event
+
+    def _is_one_run(self, state: RowState, ranked: Sequence[tuple[Rank, Event]]) -> bool:
+        """Return whether the row and the events are all from one period of one author, or the events lack ancestry."""
+        ranks = [rank for rank, event in ranked if event.ancestry is None]
+        if len(ranks) < len(ranked):
+            return False
+        start, site = self._periods.start(ranks[0]), ranks[0][SITE_OF_RANK]
+        if start is None:
+            return all(self._periods.start(rank) is None for rank in ranks[1:])
+        others = (*ranks[1:], *state.ranks())
+        return all(rank[SITE_OF_RANK] == site and self._periods.start(rank) == start for rank in others)
+
+    def _replace_winners(self, state: RowState, ranked: Sequence[tuple[Rank, Event]]) -> bool:
+        """Return whether each event is an ordinary upsert that includes the values which it overwrites."""
+        winners = dict(state.columns)
+        for rank, event in ranked:
+            write = self._reader.write_of(event)
+            if write.kind is not Kind.UPSERT or not write.cells.keys() <= self._table.columns.keys():
+                return False
+            if write.claims is None or write.claims.keys() - {None, *write.cells} or self._has_exception(write):
+                return False
+            for column in write.cells:
+                previous = winners.get(column, state.tombstone)
+                if previous is not None and not (previous < rank and previous in write.included(column)):
+                    return False
+                winners[column] = rank
+        return True
+
+    def _has_exception(self, write: Write) -> bool:
+        """Return whether a write leaves out one of its author's, which may have yet to arrive."""
+        start = self._periods.start(write.rank)
+        return any(claim.own_after != start for claim in (write.claims or {}).values())
+
+    # --- The general case
+
+    def _derive(self, key: bytes, before: RowState, entry: set[Rank] | None, new: Sequence[Event]) -> None:
+        accepted = [(each.rank, each.columns and self._table.accepted(each.columns)) for each in new]
+        state = fold(before.copy(), accepted).state
+        # The state names no winner for a column that the table lacks, and an annotation may change what a delete means.
+        are_upserts = new and all(each.columns and each.columns.keys() <= self._table.columns.keys() for each in new)
+        try:
+            heads = self._reader.among(before, entry or (), new) if are_upserts else self._reader.of_history(key, state)
+            clashes = heads.clashes(self._table.columns)
+            self._save_entry(key, state, entry, heads, clashes)
+            self._update_ledger(key, clashes, new)
+        except (CorruptStateError, EnvelopeError) as error:  # must not block the events
+            self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=self._entry.text)
+
+    def _save_entry(
+        self, key: bytes, state: RowState, entry: set[Rank] | None, heads: RowHeads, clashes: Sequence[Clash]
+    ) -> None:
+        needed = heads.needed(clashes)
+        further = sorted(needed - state.ranks())
+        if len(further) > HEADS_PER_ROW:
+            sample = "too many conflicts in one row: dropped the oldest from the list"
+            self._context.record_notice(self._tx, "conflicts-dropped", None, sample, table=self._entry.text)
+        is_forked = any(heads.heads(column) != [heads.winner(column)] for column in heads.columns)
+        if further or is_forked or any(each.rank in needed and self._has_exception(each) for each in heads.writes):
+            row_heads.save(self._tx, self._table.no, key, further[-HEADS_PER_ROW:])
+        elif entry is not None:
+            row_heads.remove(self._tx, self._table.no, key)
+
+    def _update_ledger(self, key: bytes, clashes: Sequence[Clash], new: Iterable[Event]) -> None:
+        tx = self._tx
+        stored = {each.id: each for each in conflict_store.derived(tx, self._table.no, key)}
+        for clash in clashes:
+            conflict = self._conflict(key, clash)
+            known = stored.pop(conflict.id, None)
+            if known is None or not conflict.cells.items() <= known.cells.items():  # nobody has decided on a new cell
+                conflict_store.put(tx, conflict)
+            elif known.watched and _sides(known) != _sides(conflict):
+                conflict_store.put(tx, replace(conflict, status=known.status, recorded_ms=known.recorded_ms))
+            elif known.watched and any(clash.column in (None, *(each.columns or ())) for each in new):
+                conflict_store.mark_changed(tx, known.id)
+        # A write without ancestry may be SQL that never showed the loser. Inference then decides if the conflict ends.
+        is_unproven = self._table.no in self._context.adopted and any(
+            each.ancestry is None and self._periods.start(each.rank) is None for each in new
+        )
+        for each in stored.values():
+            conflict_store.stop_deriving(tx, each.id)
+            self._closed_with.add(each.their_no)
+            if each.watched and is_unproven:
+                self._context.cache(WatchedRows).rows(tx).add((self._table.no, hash(key)))
+            elif each.watched:
+                conflict_store.end(tx, each, *self._ending)
+
+    def _conflict(self, key: bytes, clash: Clash) -> Conflict:
+        context, column, rival = self._context, clash.column, clash.rival
+        if column is None:
+            heads = {name: each for name, each in clash.heads.items() if name != KEY_ONLY}
+            values = {name: each.cells[name] for name, each in heads.items()}
+            ours = Side(clash.rank, values, cells={name: each.rank for name, each in heads.items()})
+            theirs = Side(rival.rank, None)
+        else:
+            ours = Side(clash.rank, clash.heads[column].cells[column])
+            theirs = Side(rival.rank, rival.cells[column], kept=rival.is_logged)
+        if theirs.site == context.site != ours.site:
+            ours, theirs = theirs, ours
+        return Conflict(
+            id_of(self._entry, key, clash),
+            self._table.no,
+            key,
+            column,
+            ours,
+            next(event_log.positions_of(self._tx, [ours.rank]), 0),
+            theirs,
+            context.sites.number(self._tx, theirs.site),
+            certain=True,
+            status=Status.OPEN,
+            reason="",
+            watched=True,
+            recorded_ms=context.env.wall_ms(),
+            derived=True,
+        )
+
+    def _trim(self) -> None:
+        if self._closed_with:
+            trim_ledger(self._context, self._tx, self._closed_with, {})
+
+
+def _sides(conflict: Conflict) -> tuple[object, ...]:
+    return conflict.ours.rank, conflict.theirs.rank, conflict.cells

@@ -1,0 +1,97 @@
+"""Decide whether this site's events have ancestry, and announce that to the members (profile §27.2).
+
+An earlier release would report the ancestry cell as a column that it lacks. So a site writes no ancestry while it knows
+of a member that runs one. It names that member in its announcement, for the sites that never connect to it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.schema_signing import sign_and_store
+from meshnode.engine.core.writer_state import Cache
+from meshnode.errors import CorruptStateError
+from meshnode.model.ancestry import NODE_FILE, Periods, Reading
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, clock_bytes, hlc_of_rank
+from meshnode.model.schema_records import VersionChange
+from meshnode.store.log import event_log, schema_records
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+_STRIDE: Final = "ancestry_stride"  # meta key: the clock stride of the current period, which each restore changes
+
+
+class _Known(Cache):
+    generation = -1
+    periods = Periods()
+
+
+def periods(context: Context, tx: Tx) -> Periods:
+    """Return the members' periods, reading them again only after a new schema record."""
+    known, generation = context.cache(_Known), schema_records.generation(tx)
+    if known.generation != generation:
+        known.generation = generation
+        try:
+            known.periods = Periods(schema_records.announcements(tx))
+        except CorruptStateError as error:  # a damaged record must not stop events
+            context.record_notice(tx, "unreadable-state", None, str(error))
+    return known.periods
+
+
+def announce(context: Context, tx: Tx) -> None:
+    """Begin a period if this site has none, if it has a new member to wait for, or if it has none left."""
+    latest, membership = periods(context, tx).latest, context.membership
+    named = {site for each in latest.values() for site in each.waits_for}
+    named.update(site for (site,) in tx.execute("SELECT site FROM meshnode_old_members"))
+    members = (named & membership.by_site.keys()) - {context.site, *latest}
+    waits_for = {site for site in members if membership.retired(site) is None}
+    own = latest.get(context.site)
+    if own is None or not waits_for <= set(own.waits_for) or (own.waits_for and not waits_for):
+        is_new = context.next_position == 1 and not context.counters.stride.step
+        _begin(context, tx, ZERO if is_new else context.clock, tuple(sorted(waits_for)))
+
+
+def note_old_member(context: Context, tx: Tx, site: bytes) -> None:
+    """Wait for a member until it announces a period of its own."""
+    tx.execute("INSERT OR IGNORE INTO meshnode_old_members VALUES (?)", (site,))
+    if context.site in periods(context, tx).latest:
+        announce(context, tx)
+
+
+def start_for_writing(context: Context, tx: Tx, at_ms: int) -> Reading | None:
+    """Return the start of the period of the events that are signed next, or None if they have no ancestry.
+
+    A restored site begins a new period, or its writes would include those that the backup lacks. So does one whose
+    clock was set back.
+    """
+    known = periods(context, tx)
+    own = known.latest.get(context.site)
+    if own is None:
+        return None
+    first, stride = context.next_hlc(at_ms), context.counters.stride.step
+    if own.after >= first or (stride and stride != meta.read(tx, _STRIDE)):
+        meta.write(tx, _STRIDE, stride)
+        before = Hlc(first.physical, first.logical - 1) if first.logical else Hlc(first.physical - 1, U64_MAX)
+        _begin(context, tx, before, own.waits_for)
+        known = periods(context, tx)
+    return known.start(clock_bytes(first, context.site))
+
+
+def is_writing(context: Context, tx: Tx) -> bool:
+    """Return whether this site's next events will have ancestry."""
+    own = periods(context, tx).latest.get(context.site)
+    return own is not None and not own.waits_for
+
+
+def derives_conflict_with(context: Context, tx: Tx, rank: Rank) -> bool:
+    """Return whether ancestry reveals a conflict between an event and a new local write that does not include it."""
+    if not is_writing(context, tx) or periods(context, tx).start(rank) is None:
+        return False
+    number = context.sites.find(tx, rank[SITE_OF_RANK])
+    return number is not None and event_log.has_clock(tx, number, hlc_of_rank(rank))
+
+
+def _begin(context: Context, tx: Tx, after: Hlc, waits_for: tuple[bytes, ...]) -> None:
+    sign_and_store(context, tx, VersionChange(NODE_FILE, None, after, migrated=False, waits_for=waits_for), "")

@@ -1,0 +1,200 @@
+"""Find a row's conflicts from the ancestry of its events (profile §27.4).
+
+A write *includes* the version of a cell that its author was looking at, and all that this version included. A cell's
+*heads* are the writes that no other includes. The merge shows the last writer, so any other head with another value
+has lost without being seen:
+
+| A head that                                     | Is in conflict with | About    |
+|-------------------------------------------------|---------------------|----------|
+| Lost to another value                           | That value          | The cell |
+| Lost to a delete                                | The delete          | The row  |
+| Won, and the delete below it is a head as well  | The delete          | The row  |
+
+A delete counts as a write to every column. An *annotation* changes no cell: it carries the ancestry of a delete, a
+value that had lost before it was signed, or a decision that needed no write.
+
+Inclusion is transitive, so the result is the same for any set of events that has the heads. That lets every device
+agree, whatever it has compacted. A write without ancestry counts as including all earlier ones, and is never listed as
+a loser; `engine/conflicts/row_detection.py` infers its conflicts instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from meshnode.model.ancestry import NOTHING, Claims, Ranges, reading_of
+from meshnode.model.conflict import SITE_OF_RANK, same_value
+from meshnode.model.event import Cell
+from meshnode.model.hlc import Rank, hlc_of_rank
+
+KEY_ONLY: Final = ""
+"""The column of an upsert that has no other, so that it can conflict with a delete."""
+
+_RANK: Final = attrgetter("rank")
+
+
+class Kind(Enum):
+    UPSERT = auto()
+    DELETE = auto()
+    ANNOTATION = auto()
+
+
+@dataclass(slots=True, eq=False)
+class Write:
+    """One event of a row, with its columns under their current names."""
+
+    rank: Rank
+    kind: Kind
+    cells: Mapping[str, Cell]  # in an annotation, the values that had lost
+    claims: Claims | None  # None if it has no ancestry
+    is_logged: bool = True  # otherwise it was evicted, and its values are unknown
+    carrier: Write | None = None  # the annotation from which a delete has its claims
+
+    @property
+    def site(self) -> bytes:
+        return self.rank[SITE_OF_RANK]
+
+    def included(self, column: str | None) -> Ranges:
+        """Return this write and all that it includes in a column."""
+        return NOTHING if self.claims is None else self.claims.get(column, self.claims[None]).of(self.rank)
+
+    def agrees_with(self, other: Write, column: str) -> bool:
+        """Return whether both are known to give a column the same value."""
+        has_values = self.is_logged and other.is_logged and column in self.cells and column in other.cells
+        return has_values and same_value(self.cells[column], other.cells[column])
+
+
+class Clash(NamedTuple):
+    """A conflict. If `column` is None, `rival` is a delete and `heads` are one author's writes to the row."""
+
+    column: str | None
+    heads: dict[str, Write]  # by column
+    rival: Write
+
+    @property
+    def rank(self) -> Rank:
+        """The event that identifies the conflict. The rival may change while it is open."""
+        return max(each.rank for each in self.heads.values())
+
+
+class RowHeads:
+    """The heads of each column of one row. The column None stands for those that no event names."""
+
+    def __init__(self, writes: Iterable[Write]) -> None:
+        self.writes = sorted(writes, key=_RANK, reverse=True)
+        self._deletes = [each for each in self.writes if each.kind is Kind.DELETE]
+        self._by_column: dict[str, list[Write]] = {}
+        self._heads: dict[str | None, list[Write]] = {}
+        for write in self.writes:
+            for column in dict.fromkeys([*write.cells, *(write.claims or ())]):
+                if column is not None:
+                    self._by_column.setdefault(column, []).append(write)
+        if self._deletes:
+            _attach_carriers(reversed(self.writes))
+            for each in self._by_column.values():
+                each[:] = sorted([*each, *self._deletes], key=_RANK, reverse=True)
+
+    @property
+    def columns(self) -> Iterable[str]:
+        return self._by_column
+
+    def history(self, column: str | None) -> list[Write]:
+        """Return the writes that concern a column, latest first."""
+        return self._deletes if column is None else self._by_column.get(column, self._deletes)
+
+    def winner(self, column: str | None) -> Write | None:
+        """Return the upsert whose value the cell has, or the delete that has cleared it."""
+        return next((each for each in self.history(column) if _decides(each, column)), None)
+
+    def heads(self, column: str | None) -> list[Write]:
+        """Return the writes to a column that no other includes, latest first."""
+        if column not in self._heads:
+            self._heads[column] = list(self._find_heads(column))
+        return self._heads[column]
+
+    def _find_heads(self, column: str | None) -> Iterator[Write]:
+        history, included = self.history(column), NOTHING
+        for write in history:
+            if write.rank not in included:
+                yield write
+            if write.claims is None or write is history[-1]:
+                return
+            included |= write.included(column)
+
+    def clashes(self, columns: Container[str]) -> list[Clash]:
+        """Return the conflicts about these columns, or about the row's existence."""
+        found: list[Clash] = []
+        against_delete: dict[Write, list[str]] = {}
+        for column in sorted(each for each in self.columns if each in columns or each == KEY_ONLY):
+            winner = self.winner(column)
+            for loser in self._losers(column, winner):
+                if winner is not None and winner.kind is Kind.UPSERT:
+                    found.append(Clash(column, {column: loser}, self._rival(column, loser, winner)))
+                elif winner is not None and (loser.cells[column] is not None or self.writes[0].kind is Kind.DELETE):
+                    against_delete.setdefault(loser, []).append(column)  # a live row has null in a cleared cell
+            if winner is not None and winner.kind is Kind.UPSERT and self._is_delete_unseen(column):
+                against_delete.setdefault(winner, []).append(column)
+        return found + [Clash(None, heads, self._rival_delete(heads)) for heads in _by_author(against_delete)]
+
+    def needed(self, clashes: Iterable[Clash]) -> set[Rank]:
+        """Return the events from which the same heads and conflicts follow, whatever arrives later."""
+        writes = [each for column in (None, *self.columns) for each in (*self.heads(column), self.winner(column))]
+        writes += [each.rival for each in clashes]
+        writes += [each.carrier for each in writes if each is not None]
+        return {each.rank for each in writes if each is not None and each.claims is not None}
+
+    def _losers(self, column: str, winner: Write | None) -> list[Write]:
+        """Return the earliest head with each value that is not shown."""
+        losers: list[Write] = []
+        for head in reversed(self.heads(column)):
+            is_candidate = head is not winner and head.claims is not None and column in head.cells
+            if is_candidate and not any(each and head.agrees_with(each, column) for each in (winner, *losers)):
+                losers.append(head)
+        return losers
+
+    def _rival(self, column: str, loser: Write, winner: Write) -> Write:
+        """Return the winner, unless the loser's author wrote that too. Users choose a side by its author."""
+        later = (each for each in self.history(column) if each.rank > loser.rank and _decides(each, column))
+        other = next((each for each in later if each.site != loser.site), winner)
+        return winner if other.kind is Kind.DELETE or other.agrees_with(loser, column) else other
+
+    def _rival_delete(self, heads: Mapping[str, Write]) -> Write:
+        column, write = next(iter(heads.items()))
+        by_others = (each for each in self.heads(column) if each.kind is Kind.DELETE and each.site != write.site)
+        return next(by_others, self._deletes[0])
+
+    def _is_delete_unseen(self, column: str) -> bool:
+        return bool(self._deletes) and self._deletes[0].claims is not None and self._deletes[0] in self.heads(column)
+
+
+def _decides(write: Write, column: str | None) -> bool:
+    return write.kind is Kind.DELETE or (write.kind is Kind.UPSERT and column in write.cells)
+
+
+def _attach_carriers(oldest_first: Iterable[Write]) -> None:
+    """Give each delete the claims of its author's last annotation, if that is from the same millisecond."""
+    annotations: dict[tuple[bytes, int], Write] = {}
+    for write in oldest_first:
+        moment = write.site, hlc_of_rank(write.rank).physical
+        if write.kind is Kind.ANNOTATION:
+            annotations[moment] = write
+        elif write.kind is Kind.DELETE and (carrier := annotations.get(moment)) and (claims := carrier.claims):
+            after = reading_of(carrier.rank)  # the values that the carrier holds must outlast the delete
+            sparing: Claims = {name: claims.get(name, claims[None])._replace(own_after=after) for name in carrier.cells}
+            write.carrier, write.claims = carrier, {**claims, **sparing}
+
+
+def _by_author(cells: Mapping[Write, list[str]]) -> Iterator[dict[str, Write]]:
+    """Join each author's cells into a version of the row. It takes several if the author has two heads in a cell."""
+    versions: dict[bytes, list[dict[str, Write]]] = {}
+    for write in sorted(cells, key=_RANK, reverse=True):
+        own = versions.setdefault(write.site, [{}])
+        if not own[-1].keys().isdisjoint(cells[write]):
+            own.append({})
+        own[-1].update(dict.fromkeys(cells[write], write))
+    for own in versions.values():
+        yield from own

@@ -1,0 +1,182 @@
+"""How an event says which earlier writes it replaces (profile §27).
+
+For each column, an event *includes* a set of earlier writes, given as ranges of each author's clock. That is a version
+vector with exceptions: a gap between two ranges holds a write that the author had not seen.
+
+Most events include just their author's earlier writes. That is the default and takes no bytes, so a site announces the
+*periods* in which its events have ancestry. Any other claim travels in one extra cell.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping
+from itertools import pairwise
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from meshnode.codec import cbor
+from meshnode.errors import CodecError
+from meshnode.limits import ANCESTRY_BYTES, ANCESTRY_RANGES
+from meshnode.model.hlc import U64_MAX, Hlc, Rank
+from meshnode.model.schema_records import Published, VersionChange
+
+NODE_FILE: Final = -1
+"""The file number of the version changes that announce periods. No adopted file has it."""
+
+Reading: TypeAlias = int
+"""An HLC reading as one number."""
+
+_AUTHOR_BYTES: Final = 8  # of the site id; a forged collision could do no more than resolving a conflict can
+_Group: TypeAlias = tuple[list[str] | None, Hlc, list[tuple[bytes, list[Hlc]]]]
+
+
+def reading(hlc: Hlc) -> Reading:
+    return hlc.physical << 64 | hlc.logical
+
+
+def reading_of(rank: Rank) -> Reading:
+    return int.from_bytes(rank[:16])
+
+
+def _author_of(rank: Rank) -> bytes:
+    return rank[16 : 16 + _AUTHOR_BYTES]
+
+
+class Ranges(msgspec.Struct, frozen=True, gc=False):
+    """An immutable set of writes. Each author has rising bounds, and each pair of them is a range `(after, last]`."""
+
+    bounds: Mapping[bytes, tuple[Reading, ...]]
+
+    @classmethod
+    def up_to(cls, rank: Rank, after: Reading) -> Ranges:
+        """Return an event together with its author's earlier writes above a reading."""
+        last = reading_of(rank)
+        return cls({_author_of(rank): (min(after, last - 1), last)})
+
+    def __contains__(self, rank: Rank) -> bool:
+        return bisect_left(self.bounds.get(_author_of(rank), ()), reading_of(rank)) % 2 == 1
+
+    def __or__(self, other: Ranges) -> Ranges:
+        bounds = dict(self.bounds)
+        for author, theirs in other.bounds.items():
+            bounds[author] = _joined(bounds[author] + theirs) if author in bounds else theirs
+        return Ranges(bounds)
+
+    def until(self, last: Reading, site: bytes = b"") -> Ranges:
+        """Return the set without the writes above a reading: those of one site, or by default of all."""
+        bounds = {}
+        for author, each in self.bounds.items():
+            end = bisect_left(each, last) if author.startswith(site[:_AUTHOR_BYTES]) else len(each)
+            if end:
+                bounds[author] = (*each[:end], last) if end % 2 else each[:end]
+        return Ranges(bounds)
+
+    def newest(self, count: int) -> Ranges:
+        """Return the set with at most this many ranges of each author."""
+        return Ranges({author: each[-2 * count :] for author, each in self.bounds.items() if count})
+
+
+NOTHING: Final = Ranges({})
+
+
+def _joined(bounds: tuple[Reading, ...]) -> tuple[Reading, ...]:
+    joined: list[Reading] = []
+    for after, last in sorted(zip(bounds[::2], bounds[1::2], strict=True)):
+        if joined and after <= joined[-1]:
+            joined[-1] = max(joined[-1], last)
+        else:
+            joined += after, last
+    return tuple(joined)
+
+
+class Claim(NamedTuple):
+    """What an event includes in one column: its author's writes above `own_after`, and `others`."""
+
+    own_after: Reading
+    others: Ranges = NOTHING
+
+    def of(self, rank: Rank) -> Ranges:
+        """Return the event with this rank and all that it includes. It cannot include what is dated after it."""
+        own = Ranges.up_to(rank, self.own_after)
+        return self.others.until(reading_of(rank)) | own if self.others.bounds else own
+
+    def is_default(self, period_start: Reading) -> bool:
+        return self.own_after == period_start and not self.others.bounds
+
+
+Claims: TypeAlias = Mapping[str | None, Claim]
+"""An event's claims by column. The one under None is always present, and holds for its other columns."""
+
+_NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
+
+
+def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
+    """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts."""
+    count = ANCESTRY_RANGES
+    while True:
+        groups: dict[object, list[Any]] = {}
+        for column, claim in claims.items():
+            others = tuple(sorted(claim.others.newest(count).bounds.items()))
+            key = (column is None, claim.own_after, others)
+            if key not in groups:
+                ranges = [[author, list(map(_pair, bounds))] for author, bounds in others]
+                groups[key] = [None if column is None else [], _pair(claim.own_after), ranges]
+            if column is not None:
+                groups[key][0].append(column)
+        cell = bytes([is_annotation]) + cbor.encode(list(groups.values()))
+        if len(cell) <= ANCESTRY_BYTES or not count:
+            return cell
+        count //= 2
+
+
+def _pair(value: Reading) -> list[int]:
+    return list(divmod(max(value, 0), 1 << 64))
+
+
+def decode_untrusted(cell: bytes) -> Claims:
+    """Return the claims in an ancestry cell. An invalid one includes nothing."""
+    if len(cell) > ANCESTRY_BYTES:
+        return _NO_CLAIMS
+    claims = dict(_NO_CLAIMS)
+    try:
+        groups = msgspec.convert(cbor.load_untrusted(cell[1:]), list[_Group], builtin_types=(bytes,))
+        for columns, own_after, authors in groups:
+            others = Ranges({author: _checked_bounds(author, bounds) for author, bounds in authors})
+            claims.update(dict.fromkeys([None] if columns is None else columns, Claim(_checked(own_after), others)))
+    except (CodecError, msgspec.ValidationError):
+        return _NO_CLAIMS
+    return claims
+
+
+def _checked(hlc: Hlc) -> Reading:
+    if not (0 <= hlc.physical <= U64_MAX and 0 <= hlc.logical <= U64_MAX):
+        raise CodecError("a clock must be two unsigned 64-bit integers")
+    return reading(hlc)
+
+
+def _checked_bounds(author: bytes, clocks: list[Hlc]) -> tuple[Reading, ...]:
+    bounds = tuple(map(_checked, clocks))
+    is_rising = all(one <= other for one, other in pairwise(bounds))
+    if len(author) != _AUTHOR_BYTES or len(bounds) % 2 or len(bounds) > 2 * ANCESTRY_RANGES or not is_rising:
+        raise CodecError("invalid ranges")
+    return bounds
+
+
+class Periods:
+    """The members' announcements of which of their events have ancestry."""
+
+    def __init__(self, announcements: Iterable[Published[VersionChange]] = ()) -> None:
+        self.latest: dict[bytes, VersionChange] = {}
+        self._starts: dict[bytes, list[tuple[Reading, bool]]] = {}  # latest first
+        for site, each in announcements:
+            self.latest[site] = each
+            self._starts.setdefault(site, []).insert(0, (reading(each.after), not each.waits_for))
+
+    def start(self, rank: Rank) -> Reading | None:
+        """Return the start of an event's period, or None if the event has no ancestry by default."""
+        for after, has_ancestry in self._starts.get(rank[16:32], ()):
+            if not after or after < reading_of(rank):
+                return after if has_ancestry else None
+        return None

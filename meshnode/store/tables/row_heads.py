@@ -1,0 +1,120 @@
+"""Load a row's heads from the log, and remember those that its merge state does not name (profile §27.5).
+
+Most rows have no entry in `meshnode_heads`. Their winners are their only heads, and include all the earlier writes of
+their authors. Any other row's entry lists the further events that its heads follow from, which retention must keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
+from meshnode.merge.rows import RowState
+from meshnode.model import ancestry
+from meshnode.model.ancestry import Claim, Claims, Periods
+from meshnode.model.event import Cell, Event
+from meshnode.model.hlc import RANK_BYTES, Rank
+from meshnode.model.tokens import with_lost_values, without_internal
+from meshnode.store.blobs import waiting_rows
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.renames import with_current_names
+from meshnode.store.tables.row_states import chunks
+from meshnode.store.tables.value_lookup import lookup_event
+
+
+def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, set[Rank]]:
+    """Return the entries of those of these rows that have one."""
+    if (
+        len(keys) > 1
+        and not tx.execute("SELECT 1 FROM meshnode_heads WHERE table_no = ? LIMIT 1", (table_no,)).fetchall()
+    ):
+        return {}
+    found = {}
+    for chunk in chunks(keys):
+        sql = f"SELECT key, ranks FROM meshnode_heads WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})"  # noqa: S608
+        found.update({key: _unpack(packed) for key, packed in tx.execute(sql, (table_no, *chunk))})
+    return found
+
+
+def get(tx: Tx, table_no: int, key: bytes) -> set[Rank]:
+    """Return the events that a row needs besides its winners."""
+    return load(tx, table_no, [key]).get(key, set())
+
+
+def between(tx: Tx, after: tuple[int, bytes], last: tuple[int, bytes]) -> Iterator[Rank]:
+    """Yield what `get` returns for a range of rows, given by table number and key."""
+    sql = "SELECT ranks FROM meshnode_heads WHERE (table_no, key) > (?, ?) AND (table_no, key) <= (?, ?)"
+    return (rank for (packed,) in tx.execute(sql, (*after, *last)) for rank in _unpack(packed))
+
+
+def save(tx: Tx, table_no: int, key: bytes, ranks: Iterable[Rank]) -> None:
+    tx.execute("INSERT OR REPLACE INTO meshnode_heads VALUES (?, ?, ?)", (table_no, key, b"".join(sorted(ranks))))
+
+
+def remove(tx: Tx, table_no: int, key: bytes) -> None:
+    tx.execute("DELETE FROM meshnode_heads WHERE table_no = ? AND key = ?", (table_no, key))
+
+
+def _unpack(packed: bytes) -> set[Rank]:
+    return {packed[end - RANK_BYTES : end] for end in range(RANK_BYTES, len(packed) + 1, RANK_BYTES)}
+
+
+def written_cells(columns: Mapping[str, Cell]) -> Mapping[str, Cell]:
+    """Return the cells of an upsert that have ancestry. A parent cell wins and loses with its foreign key."""
+    return without_internal(columns) or {KEY_ONLY: None}
+
+
+class HeadReader:
+    """Reads the heads of one table's rows, within one transaction."""
+
+    def __init__(self, tx: Tx, sites: SiteNumbers, table: ReplicatedTable, periods: Periods) -> None:
+        self._tx = tx
+        self._sites = sites
+        self._table = table
+        self._periods = periods
+
+    def among(self, state: RowState, ranks: Collection[Rank], new: Iterable[Event] = ()) -> RowHeads:
+        """Return the heads among a row's winners, the events of its entry, and new events."""
+        events = {each.rank: each for each in new}
+        found = (lookup_event(self._tx, self._sites, rank) for rank in {*state.ranks(), *ranks} - events.keys())
+        return self.of_events(state, [*events.values(), *filter(None, found)])
+
+    def of_history(self, key: bytes, state: RowState) -> RowHeads:
+        """Return the heads among all of a row's merged events."""
+        waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
+        logged = (event for _, event in event_log.of_row(self._tx, self._table.no, key, annotations=True))
+        return self.of_events(state, [each for each in logged if each.rank not in waiting and self._table.takes(each)])
+
+    def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:
+        """Return the heads among these events, with stand-ins for the winners that are not among them."""
+        writes = {write.rank: write for write in map(self.write_of, events)}
+        for rank in state.ranks() - writes.keys():
+            cells = {name: None for name, won in without_internal(state.columns).items() if won == rank}
+            kind = Kind.DELETE if rank == state.tombstone else Kind.UPSERT
+            writes[rank] = Write(rank, kind, cells, None, is_logged=False)
+        return RowHeads(writes.values())
+
+    def write_of(self, event: Event) -> Write:
+        table, rank = self._table, event.rank
+        claims = self._claims(event, rank)
+        if event.columns is None:
+            return Write(rank, Kind.DELETE, {}, claims)
+        if event.is_annotation:
+            lost = without_internal(with_lost_values(event.columns))
+            return Write(rank, Kind.ANNOTATION, with_current_names(lost, table.aliases), claims)
+        cells = with_current_names(written_cells(event.columns), table.aliases)
+        if table.strict:
+            cells = {
+                name: each for name, each in cells.items() if name not in table.columns or table.accepts(name, each)
+            }
+        return Write(rank, Kind.UPSERT, cells, claims)
+
+    def _claims(self, event: Event, rank: Rank) -> Claims | None:
+        if event.ancestry is None:
+            start = self._periods.start(rank)
+            return None if start is None else {None: Claim(start)}
+        claims, aliases = ancestry.decode_untrusted(event.ancestry), self._table.aliases
+        return {name and aliases.get(name, name): each for name, each in claims.items()} if aliases else claims
