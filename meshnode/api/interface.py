@@ -186,6 +186,7 @@ class Operations:
         *,
         own_numbers: bool = False,
         table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
     ) -> TableView:
         """Create a table and register it for replication. With an empty `key`, register an existing table.
 
@@ -193,6 +194,9 @@ class Operations:
         the application must keep unique across devices. Adding a table again changes only its `table_class`, if given
         (see `classify`). Raises RegistrationError if the table cannot be replicated (profile §5). The result's
         `warnings` name types such as STRING, which SQLite treats as numeric.
+
+        `renamed` maps former column names to new ones. A column that still has a former name is renamed, and values
+        that other devices write under that name reach the column.
         """
 
     @operation("table_details", raises=(NotFoundError,), reads=True)

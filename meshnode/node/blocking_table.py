@@ -32,9 +32,18 @@ class BlockingTable(Generic[T]):
         """The table's name, as `name` or `schema.name`."""
         return self._table.name
 
-    def create(self, *, key: str | Sequence[str], own_numbers: bool = False, table_class: str | None = None) -> Self:
+    def create(
+        self,
+        *,
+        key: str | Sequence[str],
+        own_numbers: bool = False,
+        table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
+    ) -> Self:
         """Create the SQL table or add its missing columns, register it for replication, and return self."""
-        self._node.run(lambda _: self._table.create(key=key, own_numbers=own_numbers, table_class=table_class))
+        self._node.run(
+            lambda _: self._table.create(key=key, own_numbers=own_numbers, table_class=table_class, renamed=renamed)
+        )
         return self
 
     def upsert(self, *rows: T, base: T | None = None) -> Receipt:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 
 from meshnode.codec import cbor
 from meshnode.engine.apply import content_retry, withheld_retry
@@ -16,6 +17,7 @@ from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
 from meshnode.engine.schema import registry, schema_changes
+from meshnode.engine.schema.alter import declare_renames
 from meshnode.engine.schema.claiming import claim
 from meshnode.engine.schema.existing_rows import adopt_rows
 from meshnode.engine.schema.registry import TableSpec
@@ -30,6 +32,7 @@ from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.writer import Job
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import table_exists
 
 
 class Engine:
@@ -112,6 +115,9 @@ class Engine:
         context = self.context
 
         def register(tx: Tx) -> ReplicatedTable:
+            if spec.renamed and table_exists(tx, spec.text):  # only a registered table can be altered
+                registry.register(context, tx, replace(spec, key={}, columns={}), linked=linked)
+            declare_renames(context, tx, spec)
             claim(context, tx, spec)
             registered = registry.register(context, tx, spec, linked=linked)
             context.on_definitions(context, tx)

@@ -26,6 +26,7 @@ class TableShape(View, frozen=True, kw_only=True):
     columns: list[ColumnShape]
     strict: bool = False
     rowid_key: bool = False  # the key is the rowid
+    aliases: dict[str, str] = msgspec.field(default_factory=dict)  # other names of columns, to the current ones
 
 
 class ProjectedChange(View, frozen=True, kw_only=True):

@@ -167,24 +167,34 @@ class Attached(TableAccess):
         *,
         own_numbers: bool = False,
         table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
     ) -> TableView:
         """Register a table on the node, creating it if needed, and wait until it appears in the copy."""
         name = self._own(table)
         client = await self._node()
-        await client.add_table(
-            table_text(self.schema, name), key, columns, own_numbers=own_numbers, table_class=table_class
+        view = await client.add_table(
+            table_text(self.schema, name),
+            key,
+            columns,
+            own_numbers=own_numbers,
+            table_class=table_class,
+            renamed=renamed,
         )
-        await self._until(lambda: any(each.name == name for each in self._running.at.shapes), self._patience_s)
-        return next(view for view in await self.tables() if view.table == name)
+        return await self._copied(name, view)
 
     async def alter_table(self, table: str, *, add_columns: Mapping[str, str]) -> TableView:
         """Add columns to a table on the node, and wait until they appear in the copy."""
         name = self._own(table)
-        await (await self._node()).alter_table(table_text(self.schema, name), add_columns=add_columns)
+        view = await (await self._node()).alter_table(table_text(self.schema, name), add_columns=add_columns)
+        return await self._copied(name, view)
+
+    async def _copied(self, name: str, original: TableView) -> TableView:
+        """Wait until the copy of a table has all its columns, and describe it."""
+        wanted = {column.name for column in original.columns}
 
         def arrived() -> bool:
             shapes = (each for each in self._running.at.shapes if each.name == name)
-            return add_columns.keys() <= {column.name for shape in shapes for column in shape.columns}
+            return any(wanted <= {*shape.aliases, *(column.name for column in shape.columns)} for shape in shapes)
 
         await self._until(arrived, self._patience_s)
         return next(view for view in await self.tables() if view.table == name)

@@ -49,6 +49,31 @@ def rename_column(context: Context, tx: Tx, entry: TableEntry, old: str, new: st
     registry.refresh(context, tx)
 
 
+def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
+    """Rename the columns that have one of a spec's former names, and record those names even if none has.
+
+    This precedes registration, so that no member sees a new name without its former ones and adds a second column.
+    """
+    if not spec.renamed:
+        return
+    registry.check_spec(spec)
+    for name in (*spec.renamed, *spec.renamed.values()):
+        registry.check_spec(TableSpec(spec.schema, spec.name, {name: ""}))
+        if name in spec.key or is_internal(name):
+            raise RegistrationError(f"column {quoted(name)} identifies the rows of {spec.text!r} and cannot be renamed")
+    entry = context.tables.named(tx, spec.schema, spec.name)
+    if not entry.registered:
+        entry = context.tables.entry(tx, spec.schema, spec.name)
+    for old, new in spec.renamed.items():
+        table = context.destination(tx, entry)
+        if table is not None and old in table.columns and new not in table.columns[old].former_names:
+            rename_column(context, tx, entry, old, new)
+    if entry.no not in context.adopted:
+        declared = [Rename(*pair) for pair in spec.renamed.items()]
+        column_renames.add_new(context, tx, context.tables.number(tx, entry), declared)
+        registry.refresh(context, tx)
+
+
 def _alterable(context: Context, tx: Tx, entry: TableEntry) -> ReplicatedTable:
     if entry.no in context.adopted:
         raise RegistrationError(

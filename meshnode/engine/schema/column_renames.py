@@ -28,10 +28,11 @@ def learn_published(context: Context, tx: Tx) -> None:
         if found and definition.file is None and context.membership.judge(site, definition.issued) is None:
             entry = context.tables.entry(tx, definition.schema, definition.table)
             if entry.no is not None and entry.registered and entry.no not in context.adopted:
-                _add_new(context, tx, entry.no, found)
+                add_new(context, tx, entry.no, found)
 
 
-def _add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> None:
+def add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> None:
+    """Store the renames that are not yet known, without changing the SQL table."""
     known = renames.read(tx, table_no)
     count = len(known)
     for rename in found[:RENAMES_PER_TABLE]:

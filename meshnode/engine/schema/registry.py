@@ -36,6 +36,7 @@ class TableSpec:
     columns: Mapping[str, str] = field(default_factory=dict)
     own_numbers: bool = False  # the application chooses INTEGER PRIMARY KEY values itself
     table_class: TableClass | None = None  # None keeps the current class
+    renamed: Mapping[str, str] = field(default_factory=dict)  # former column name to current one
 
     @property
     def text(self) -> str:

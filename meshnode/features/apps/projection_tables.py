@@ -9,8 +9,10 @@ from meshnode.api.views.apps import ColumnShape, TableShape
 from meshnode.errors import RegistrationError
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
+from meshnode.store.tables import renames, row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table, table_exists
+from meshnode.store.tables.renames import Rename
 
 SCHEMA: Final = "main"  # regardless of the schema on the node
 
@@ -37,12 +39,25 @@ def sync_tables(tx: Tx, known: Mapping[str, TableShape], shapes: Iterable[TableS
         if before == shape:
             continue
         needs_snapshot = needs_snapshot or before is not None
-        if before is not None and _only_adds_columns(before, shape):
+        if before is not None and _keeps_columns(before, shape):
+            for old, new in zip(before.columns, shape.columns, strict=False):
+                if old.name != new.name:
+                    _rename_column(tx, shape.name, old.name, new.name)
             for column in shape.columns[len(before.columns) :]:
                 tx.execute(f"ALTER TABLE main.{quote(shape.name)} ADD COLUMN {_declared(column)}")
         else:
             _recreate(tx, shape)
+        renames.write(tx, _number_of(tx, shape.name), [Rename(*pair) for pair in shape.aliases.items()])
     return needs_snapshot
+
+
+def _number_of(tx: Tx, name: str) -> int:
+    return TableNumbers().number(tx, entry_of(tx, name))
+
+
+def _rename_column(tx: Tx, table: str, old: str, new: str) -> None:
+    tx.execute(f"ALTER TABLE main.{quote(table)} RENAME COLUMN {quote(old)} TO {quote(new)}")
+    row_states.rename_column(tx, _number_of(tx, table), old, new)
 
 
 def _recreate(tx: Tx, shape: TableShape) -> None:
@@ -65,9 +80,10 @@ def _recreate(tx: Tx, shape: TableShape) -> None:
     numbers.mark_registered(tx, numbers.entry(tx, SCHEMA, shape.name), own_numbers=True)
 
 
-def _only_adds_columns(before: TableShape, now: TableShape) -> bool:
+def _keeps_columns(before: TableShape, now: TableShape) -> bool:
     same = (before.key, before.strict, before.rowid_key) == (now.key, now.strict, now.rowid_key)
-    return same and now.columns[: len(before.columns)] == before.columns
+    kept = [ColumnShape(name=now.aliases.get(each.name, each.name), type=each.type) for each in before.columns]
+    return same and now.columns[: len(kept)] == kept
 
 
 def _declared(column: ColumnShape) -> str:

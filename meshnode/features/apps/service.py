@@ -31,10 +31,10 @@ from meshnode.model.event import is_reserved
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.log import epochs
+from meshnode.store.log import epochs, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries
+from meshnode.store.tables import catalog, queries
 from meshnode.store.tables.definition import Column, ReplicatedTable
 
 _PARTS: Final = {(True, True): "all", (True, False): "first", (False, False): "more", (False, True): "last"}
@@ -136,7 +136,8 @@ def _next_page(tx: Tx, schema: _Schema, at: _Position) -> tuple[ProjectionPage |
     # A snapshot's changes carry their rows, but do not say which are incomplete.
     needs_rows = not is_snapshot or any(each.cleared for each in found)
     rows = row_queries.rows_of(tx, found) if needs_rows else [None] * len(found)
-    version = tx.execute("PRAGMA schema_version").fetchone()[0]
+    # A column can gain a former name without a change to its SQL table.
+    version = catalog.version_now(tx) + schema_records.generation(tx)
     shapes = at.shapes if version == at.version else _shapes(tx, schema)
     reached = _Position(then, version, shapes)
     if then == place and shapes == at.shapes:
@@ -179,6 +180,7 @@ def _shape(name: str, table: ReplicatedTable) -> TableShape:
         columns=[_column(each) for each in table.columns.values()],
         strict=table.strict,
         rowid_key=table.rowid_key,
+        aliases=table.aliases,
     )
 
 

@@ -25,8 +25,8 @@ from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import queries
-from meshnode.store.tables.definition import quote
+from meshnode.store.tables import queries, renames
+from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.queries import presentable
 from meshnode.util.notifier import ChangeNotifier
 
@@ -161,6 +161,8 @@ class LiveQuery:
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
         self._misfit = misfit
         self._key_names: Sequence[str] = ()  # of the table that the row type describes
+        self._aliases: set[str] = set()  # the former column names that the query uses
+        self._tables: list[ReplicatedTable] = []  # the replicated tables that it may read
         self._file, *self._other_files = files
         self._reader = self._file.reader()
         self._reads: set[str] = set()
@@ -173,12 +175,21 @@ class LiveQuery:
         try:
             return self._look()
         except UsageError as error:
+            if self._add_aliases(str(error.__cause__ or "")):
+                return self.look()
             if not (self._other_files and "no such table" in str(error)):
                 raise
         self._reader.close()
         self._file, *self._other_files = self._other_files
         self._reader, self._version = self._file.reader(), None
         return self.look()
+
+    def _add_aliases(self, complaint: str) -> bool:
+        """Offer the former column names that SQLite has missed. Offered unasked, they could make a join ambiguous."""
+        known = {name for table in self._tables for name in table.aliases}
+        missed = {name for name in known - self._aliases if typed_sql.mentions(complaint, name)}
+        self._aliases |= missed
+        return bool(missed)
 
     def _look(self) -> list[Any] | None:
         with self._reader.snapshot() as tx:
@@ -196,7 +207,15 @@ class LiveQuery:
         if self._last is not None and _rows_equal(self._last, rows):
             return None
         self._last = rows
-        return list(self._row_type.rows((self._view(self.columns, values) for values in rows), self._misfit))
+        names = self._field_names()
+        return list(self._row_type.rows((self._view(names, values) for values in rows), self._misfit))
+
+    def _field_names(self) -> list[str]:
+        """Return the result's column names, with a renamed column under the name that the row type has for it."""
+        fields = {field.column for field in self._row_type.fields}
+        missing = fields.difference(self.columns)
+        own = {table.aliases[name]: name for table in self._tables for name in missing & table.aliases.keys()}
+        return [name if name in fields else own.get(name, name) for name in self.columns]
 
     def interrupt(self) -> None:
         """Abort the running query."""
@@ -256,20 +275,23 @@ class LiveQuery:
         return RowView(key={name: columns[name] for name in self._key_names if name in columns}, columns=columns)
 
     def _shadow_tables(self, tx: Tx) -> bool:
-        """Make a typed query see its tables as a typed table does. Return whether any table had to be replaced."""
-        shadowed = False
-        if not (self._row_type.fields and migrations.is_present(tx)):
+        """Show the tables as the row type reads them and the query names them. Return whether any was replaced."""
+        shadowed, self._tables = False, []
+        if not migrations.is_present(tx):
             return shadowed
         for entry in TableNumbers().registered(tx):
             if not typed_sql.mentions(self._sql, entry.text):
+                continue
+            if not (self._row_type.fields or renames.read(tx, entry.no)):
                 continue
             try:
                 table = queries.Table(tx, entry.schema, entry.name)
             except NotFoundError:  # it is unusable for replication, but SQL may still read it
                 continue
-            if self._row_type.describes(table.destination):
+            self._tables.append(table.destination)
+            if self._row_type.fields and self._row_type.describes(table.destination):
                 self._key_names = [column.name for column in table.destination.key]
-            if view := typed_sql.view_for_query(tx, table, self._row_type, self._sql):
+            if view := typed_sql.view_for_query(tx, table, self._row_type, self._sql, self._aliases):
                 self._reader.shadow(tx, quote(entry.text), view)
                 shadowed = True
         return shadowed

@@ -37,6 +37,7 @@ class RowPages:
             if type(value) is not int or not 0 <= value < 2**62:
                 raise UsageError(f"`{argument}` must be an integer from 0 to 2**62, not {value!r}")
         self.done = False
+        self.row_type = condition.row_type  # with the column names of the last page
         self._name = name
         self._condition = condition
         self._order = parse_order(order_by, condition.row_type)
@@ -44,6 +45,7 @@ class RowPages:
         self._skip = offset
         self._after: tuple[Scalar, ...] | None = None
         self._source: str | None = None
+        self._columns: list[str] = []
 
     @property
     def may_be_slow(self) -> bool:
@@ -54,9 +56,12 @@ class RowPages:
         """Return the next page, `without` some encoded keys. A sorted result is one page, so it is sorted once."""
         table = queries.Table(tx, *self._name)
         _check(table.destination, self._condition, [name for name, _ in self._order])
+        if (columns := list(table.destination.columns)) != self._columns:  # one may be renamed between pages
+            self._columns, self._source = columns, None
+            self.row_type = self._condition.row_type.for_table(table.destination)
         size = self._left if self._order else _PAGE if self._left is None else min(self._left, _PAGE)
         with blaming(self._condition), closing(self._keys(tx, table.destination)) as keys:
-            found = (row for row in _visible(table, keys, self._condition.row_type) if row.key_bytes not in without)
+            found = (row for row in _visible(table, keys, self.row_type) if row.key_bytes not in without)
             page = list(islice(found, self._skip, None if size is None else self._skip + size))
         self._skip = 0
         self._left = None if self._left is None else self._left - len(page)
@@ -78,14 +83,15 @@ def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[di
     _check(destination, condition)
     with blaming(condition):
         keys = _select_keys(tx, destination, _source(tx, destination, condition), condition).fetchall()
-    return [row.key for row in _visible(table, keys, condition.row_type)]
+    return [row.key for row in _visible(table, keys, condition.row_type.for_table(destination))]
 
 
 def row_count(tx: Tx, name: tuple[str, str], condition: Condition) -> int:
     """Count the matching SQL rows that the row type does not hide. Raises UsageError for an invalid condition."""
     table = queries.Table(tx, *name)
     _check(table.destination, condition)
-    complete = typed_sql.complete_rows(tx, table, condition.row_type.hides) if condition.row_type.fields else ""
+    row_type = condition.row_type.for_table(table.destination)
+    complete = typed_sql.complete_rows(tx, table, row_type.hides) if row_type.fields else ""
     with blaming(condition):
         sql = (
             f"SELECT count(*) FROM {_source(tx, table.destination, condition, where=complete)} WHERE {_term(condition)}"  # noqa: S608
@@ -108,7 +114,7 @@ def _check(table: ReplicatedTable, condition: Condition, ordered: Sequence[str] 
     """Raise RowError if the table does not fit the row type, or lacks a column that was named."""
     condition.row_type.check(table)
     for name in (*condition.columns, *ordered):
-        if name not in table.columns and name not in table.key_names:
+        if table.current_name(name) not in table.columns and name not in table.key_names:
             raise RowError(table.text, name, "the table has no such column")
 
 
@@ -117,6 +123,7 @@ def _source(tx: Tx, table: ReplicatedTable, condition: Condition, order: str = "
     sql = f"{condition.sql} {order}"
     expressions = typed_sql.column_expressions(tx, table, condition.row_type.fields, sql)
     keys = [f"{quote(column.name)} AS {alias}" for column, alias in zip(table.key, _key_aliases(table), strict=True)]
+    keys += typed_sql.alias_columns(table, expressions, table.aliases)
     typed_sql.prepare(tx)
     return f"({typed_sql.select(tx, table, expressions, sql, where=where, extra=keys)}) AS {quote(table.text)}"
 

@@ -1,13 +1,14 @@
 """Mapping rows to dataclasses, msgspec.Structs, pydantic models and dicts (SSP/1 §2, profile §5).
 
-Each field maps to the column of the same name. A column that is unwritten, cleared, or null where the field does not
-allow None, reads as the field's default. Without a default, the row fits the type only if the field is optional.
+Each field maps to the column that has or had its name. A column that is unwritten, cleared, or null where the field
+does not allow None, reads as the field's default. Without a default, the row fits only if the field is optional.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, TypeAlias, TypeVar, cast
+from copy import copy
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -23,6 +24,9 @@ from meshnode.store.tables.queries import Row
 
 T = TypeVar("T")
 V = TypeVar("V")
+R = TypeVar("R", bound=Row | RowView)
+
+SHARED_COLUMN: Final = "another field has a former or later name of the same column; choose a name that was never used"
 
 MismatchHandler: TypeAlias = Callable[[RowError], object]
 """Called with the error for each row that is skipped because it does not fit the row type."""
@@ -37,6 +41,7 @@ class RowType(Generic[T]):
         self.fields = fields
         self._by_column = {field.column: field for field in fields}
         self._is_model = pydantic_models.is_model(python)
+        self._field_names: dict[str, str] = {}  # by the other names of their columns
 
     @classmethod
     def of(cls, table: str, python: type[T]) -> RowType[T]:
@@ -49,6 +54,29 @@ class RowType(Generic[T]):
                 f"not {getattr(python, '__name__', repr(python))}"
             )
         return cls(table, python, tuple(fields_of(python)))
+
+    def for_table(self, table: ReplicatedTable) -> RowType[T]:
+        """Return a row type that also finds its fields under the other names of the table's renamed columns."""
+        if not (table.aliases and self.fields):
+            return self
+        own = {table.current_name(name): name for name in self._by_column}
+        bound = copy(self)
+        bound._field_names = own | {alias: own[name] for alias, name in table.aliases.items() if name in own}
+        return bound
+
+    def _field_name(self, column: str) -> str:
+        return self._field_names.get(column, column)
+
+    def _with_field_names(self, row: R) -> R | RowView:
+        if not self._field_names:
+            return row
+        return RowView(
+            key=row.key,
+            columns={self._field_name(name): value for name, value in row.columns.items()},
+            cleared=list(map(self._field_name, row.cleared)),
+            unmaterialized=list(map(self._field_name, row.unmaterialized)),
+            incomplete=row.incomplete,
+        )
 
     def field(self, column: str) -> Field | None:
         """Return a column's field, or None for dict rows. Raises RowError if the type has no such field."""
@@ -81,12 +109,13 @@ class RowType(Generic[T]):
                 self._convert(column, field.check, value)
         return converted
 
-    def rewritten(self, column: str, row: Row) -> Scalar:
+    def rewritten(self, column: str, row: Row | RowView) -> Scalar:
         """Return the value that reading this row and writing it back unchanged would give a column.
 
         It differs from the stored value if the field has filled in a default, or dropped what a newer version wrote.
         Raises RowError if the column cannot be read or written.
         """
+        column, row = self._field_name(column), self._with_field_names(row)
         field = self._by_column[column]
         if column not in row.columns and column not in row.unmaterialized:
             raise RowError(self.table, column, "the table has no such column")
@@ -112,10 +141,12 @@ class RowType(Generic[T]):
         """Return whether a delete has taken part of this row, so that it reads as absent. Dicts are never hidden."""
         if not (row.cleared and self.fields):
             return False
+        row = self._with_field_names(row)
         return row.incomplete or any(field.required and field.column in row.cleared for field in self.fields)
 
     def row(self, view: RowView) -> T:
         """Build a typed row. Raises RowError if the stored values do not fit."""
+        view = self._with_field_names(view)
         values = view.flat()
         if not self.fields:
             return cast(T, values if self.python is dict else cast(Any, self.python)(values))
@@ -140,7 +171,8 @@ class RowType(Generic[T]):
 
     def read(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Convert column values to field values, leaving those that do not fit unchanged."""
-        return {name: self._read_or_raw(name, value) for name, value in values.items()}
+        named = {self._field_name(name): value for name, value in values.items()}
+        return {name: self._read_or_raw(name, value) for name, value in named.items()}
 
     def _read_or_raw(self, column: str, value: Any) -> Any:
         field = self._by_column.get(column)
@@ -176,13 +208,15 @@ class RowType(Generic[T]):
 
     def describes(self, table: ReplicatedTable) -> bool:
         """Return whether every field is a column of this table."""
-        return self._by_column.keys() <= table.columns.keys() | table.key_names
+        return self._by_column.keys() <= table.columns.keys() | table.key_names | table.aliases.keys()
 
     def check(self, destination: ReplicatedTable) -> None:
         """Raise RowError if a column or key field is missing, or a column's affinity would alter its values."""
         columns = {**{column.name: column for column in destination.key}, **destination.columns}
         for field in self.fields:
-            column = columns.get(field.column)
+            column = columns.pop(destination.current_name(field.column), None)
+            if column is None and destination.current_name(field.column) in destination.columns:
+                raise RowError(self.table, field.column, SHARED_COLUMN)
             if column is None:
                 add = f"ALTER TABLE {destination.quoted} ADD COLUMN {quote(field.column)} {field.kind.sql}"
                 why = f"{self.python.__name__} needs this column; call create(), or add it with {add}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -29,6 +30,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.renames import with_current_names
 from meshnode.store.tables.token_keys import complete_key
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
@@ -57,6 +59,17 @@ class Write:
     condition: Condition | None = None  # for DELETE_WHERE
     row_type: RowType[Any] | None = None  # unless the write is untyped
     base: Mapping[str, Scalar] | None = None  # the row that the caller started from, if it has named one
+
+    def for_table(self, table: ReplicatedTable) -> Write:
+        """Return an upsert or patch under the current names of the table's columns."""
+        if not table.aliases or self.intent is Intent.PUT:
+            return self
+        columns = {table.current_name(name): value for name, value in self.columns.items()}
+        if len(columns) < len(self.columns):
+            raise UsageError(f"this write sets a renamed column of table {table.text!r} under two of its names")
+        base = self.base and with_current_names(self.base, table.aliases)
+        row_type = self.row_type and self.row_type.for_table(table)
+        return dataclasses.replace(self, columns=columns, base=base, row_type=row_type)
 
 
 def untyped_write(table: str, intent: Intent, key: Values, columns: Values, base: Values | None = None) -> Write:
@@ -117,7 +130,7 @@ def check_patches(tx: Tx, schema: str, writes: Sequence[Write]) -> None:
         if is_plain_patch and write.row_type and write.row_type.fields and write.table not in inserted:
             table = queries.Table(tx, schema, write.table)
             key = named_key(table.destination, write.key)
-            if (row := table.get(key)) is not None and write.row_type.hides(row):
+            if (row := table.get(key)) is not None and write.row_type.for_table(table.destination).hides(row):
                 raise _no_row_to_patch(write.table, key)
 
 
@@ -158,6 +171,7 @@ class _Plan:
         if write.condition is not None:
             keys = matching_keys(self._tx, table, write.condition)
             return [LocalChange(write.schema, write.table, key, None) for key in keys]
+        write = write.for_table(destination)
         key, columns = _split(destination, write)
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
         if not destination.resolves(complete_key(self._tx, destination, key)):

@@ -33,6 +33,7 @@ from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import removed_tables
+from meshnode.store.tables.renames import latest_names
 from meshnode.util.log_events import LogEvent, log_event
 
 logger = logging.getLogger(__name__)
@@ -59,10 +60,11 @@ class TableService:
         *,
         own_numbers: bool = False,
         table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
     ) -> TableView:
         schema, name = parse_table(table)
         wanted = None if table_class is None else parse_class(table_class)
-        spec = TableSpec(schema, name, dict(key), dict(columns), own_numbers, wanted)
+        spec = TableSpec(schema, name, dict(key), dict(columns), own_numbers, wanted, latest_names(renamed or {}))
         linked = self._runtime.peers.linked
 
         def register(engine: Engine) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final, Generic, Protocol, Self, TypeAlias, TypeVar
 
 from meshnode.api.views.common import ChangeView, Receipt, RowView, TableView, parse_table, table_text
-from meshnode.errors import RegistrationError, RowError, UsageError
+from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.row_pages import RowPages, row_count
@@ -18,12 +18,13 @@ from meshnode.features.tables.row_types import MismatchHandler as MismatchHandle
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.row_writes import Intent, Write, check_one_base, named_key, no_row_to_edit
 from meshnode.features.tables.row_writes import Key as StoredKey
-from meshnode.features.tables.upgrade import missing_columns
+from meshnode.features.tables.upgrade import check_renamed, missing_columns
 from meshnode.features.tables.where import Where, condition_of
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
+from meshnode.store.tables.definition import ReplicatedTable
 
 T = TypeVar("T")
 
@@ -51,11 +52,10 @@ class Host(Protocol):
         *,
         own_numbers: bool = False,
         table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
     ) -> TableView: ...
 
     async def alter_table(self, table: str, *, add_columns: Mapping[str, str]) -> TableView: ...
-
-    async def tables(self) -> list[TableView]: ...
 
     def change_pages(
         self, *, since: int | None, table: str | None, with_rows: bool
@@ -87,7 +87,12 @@ class Table(Generic[T]):
         return self.row_type.table
 
     async def create(
-        self, *, key: str | Sequence[str], own_numbers: bool = False, table_class: str | None = None
+        self,
+        *,
+        key: str | Sequence[str],
+        own_numbers: bool = False,
+        table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
     ) -> Self:
         """Create the SQL table from the row type if it is missing, register it for replication, and return self.
 
@@ -97,6 +102,9 @@ class Table(Generic[T]):
         An existing table keeps its rows and columns, and gains a column for each new field, which must have a default
         or be optional. Raises RegistrationError if the table cannot be replicated, or if a field or the key has changed
         incompatibly; the error names the field.
+
+        `renamed` maps the former names of fields to their new ones. The values are kept, and versions of the
+        application that use a former name keep working.
         """
         if not self.row_type.fields:
             raise UsageError(f"create() on table {self.name!r} needs a row type; pass one, or use `node.add_table`")
@@ -109,18 +117,27 @@ class Table(Generic[T]):
             if not fields[name].keyable:
                 raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int, bytes or UUID")
         keys = {name: declared.pop(name) for name in names}
-        add = partial(self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class)
+        check_renamed(self.row_type, renamed or {})
+        add = partial(
+            self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class, renamed=renamed
+        )
         try:
             await add(keys, declared)
         except RegistrationError:
-            found = next((view for view in await self._host.tables() if view.table == self.name), None)
-            if found is None or found.unusable:
+            found = await self._host.storage.read(self._definition)
+            if found is None:
                 raise
-            missing = missing_columns(self.row_type, names, found)
-            await add({column.name: column.type for column in found.key}, {})
+            missing = missing_columns(self.row_type, names, found, renamed or {})
+            await add({column.name: column.declared for column in found.key if column.name in keys}, {})
             if missing:
                 await self._host.alter_table(self.name, add_columns=missing)
         return self
+
+    def _definition(self, tx: Tx) -> ReplicatedTable | None:
+        try:
+            return queries.Table(tx, self.schema, self.plain_name).destination
+        except NotFoundError:
+            return None
 
     async def upsert(self, *rows: T, base: T | None = None) -> Receipt:
         """Insert or update rows atomically. They are signed and on disk when this returns.
@@ -175,15 +192,16 @@ class Table(Generic[T]):
     async def get(self, key: Key, /) -> T | None:
         """Return the row with this key, or None. Raises RowError if it does not fit the row type."""
 
-        def read(tx: Tx) -> RowView | None:
+        def read(tx: Tx) -> tuple[RowType[T], RowView | None]:
             table = queries.Table(tx, self.schema, self.plain_name)
             self.row_type.check(table.destination)
             row = table.get(named_key(table.destination, stored_key))
-            return None if row is None or self.row_type.hides(row) else row_queries.row_view(row)
+            row_type = self.row_type.for_table(table.destination)
+            return row_type, None if row is None or row_type.hides(row) else row_queries.row_view(row)
 
         stored_key = self._key(key)
-        found = await self._host.storage.read(read)
-        return None if found is None else self.row_type.row(found)
+        row_type, found = await self._host.storage.read(read)
+        return None if found is None else row_type.row(found)
 
     async def rows(
         self,
@@ -207,7 +225,8 @@ class Table(Generic[T]):
         pages = RowPages((self.schema, self.plain_name), condition, order_by, limit, offset)
         read = storage.read_isolated if pages.may_be_slow else storage.read
         while not pages.done:
-            for row in self.row_type.rows(await read(pages.read), misfit):
+            page = await read(pages.read)
+            for row in pages.row_type.rows(page, misfit):
                 yield row
 
     async def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
@@ -223,9 +242,19 @@ class Table(Generic[T]):
         changes), the feed first reports every row as a change.
         """
         pages = self._host.change_pages(since=since, table=self.name, with_rows=True)
+        row_type, known = self.row_type, {field.column for field in self.row_type.fields}
         async for page in pages:
+            names = {name for change in page for part in change if part is not None for name in part.columns}
+            names.update(name for view, _ in page for name in view.old)
+            if row_type.fields and not names <= known:  # a column may have been renamed
+                try:
+                    table = await self._host.storage.read(self._definition)
+                except ClosedError:
+                    return
+                row_type = row_type if table is None else row_type.for_table(table)
+                known |= names
             for view, row in page:
-                yield Change(self.row_type, view, row)
+                yield Change(row_type, view, row)
 
     # --- building writes, also for Transaction
 

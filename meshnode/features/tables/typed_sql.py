@@ -7,7 +7,7 @@ needs to be, because an expression cannot use the column's indexes.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from decimal import Decimal
 from functools import lru_cache
 from operator import attrgetter
@@ -34,16 +34,30 @@ def prepare(tx: Tx) -> None:
     tx.define({"meshnode_decimal": _compare_decimals}, {"meshnode_key": _encode_key, "meshnode_has": _has_column})
 
 
-def view_for_query(tx: Tx, table: queries.Table, row_type: RowType[Any], sql: str) -> str:
-    """Return the SELECT that `sql` should read in place of the table, or an empty string if they would not differ."""
+def view_for_query(tx: Tx, table: queries.Table, row_type: RowType[Any], sql: str, aliases: Collection[str]) -> str:
+    """Return the SELECT that `sql` should read in place of the table, or an empty string if they would not differ.
+
+    Renamed columns also appear under those of their other names that are in `aliases`.
+    """
     destination = table.destination
     describes = row_type.describes(destination)
     expressions = column_expressions(tx, destination, row_type.fields if describes else (), sql)
-    where = complete_rows(tx, table, row_type.hides if describes else attrgetter("incomplete"))
-    if not (expressions or where):
+    hides = row_type.for_table(destination).hides if describes else attrgetter("incomplete")
+    where = complete_rows(tx, table, hides) if row_type.fields else ""
+    extra = alias_columns(destination, expressions, aliases)
+    if not (expressions or where or extra):
         return ""
     prepare(tx)
-    return select(tx, destination, expressions, sql, where=where)
+    return select(tx, destination, expressions, sql, where=where, extra=extra)
+
+
+def alias_columns(table: ReplicatedTable, expressions: dict[str, str], wanted: Collection[str]) -> list[str]:
+    """Return the result columns that show renamed columns under the `wanted` ones of their other names."""
+    return [
+        f"{expressions.get(name, quote(name))} AS {quote(alias)}"
+        for alias, name in table.aliases.items()
+        if alias in wanted and alias.lower() != name.lower()
+    ]
 
 
 def column_expressions(tx: Tx, table: ReplicatedTable, fields: Sequence[Field], sql: str) -> dict[str, str]:
@@ -51,9 +65,9 @@ def column_expressions(tx: Tx, table: ReplicatedTable, fields: Sequence[Field], 
     columns = {**{column.name: column for column in table.key}, **table.columns}
     expressions = {}
     for field in fields:
-        column = columns[field.column]
+        column = columns[table.current_name(field.column)]
         # With `SELECT *`, only SQL can still tell a null from an unwritten value.
-        if mentions(sql, column.name) or (field.optional and "*" in sql):
+        if mentions(sql, column.name) or mentions(sql, field.column) or (field.optional and "*" in sql):
             value = quote(column.name)
             if column.name in table.columns:
                 value = _with_default(tx, table, column, field)

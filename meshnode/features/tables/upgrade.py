@@ -2,38 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from meshnode.api.views.common import TableView
-from meshnode.errors import RegistrationError
-from meshnode.features.tables.row_types import RowType
+from meshnode.errors import RegistrationError, UsageError
+from meshnode.features.tables.row_types import SHARED_COLUMN, RowType
+from meshnode.model.tokens import is_internal
 from meshnode.store.tables.affinity import affinity_of
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.renames import latest_names
 
 
-def missing_columns(row_type: RowType[Any], key: Sequence[str], table: TableView) -> dict[str, str]:
+def check_renamed(row_type: RowType[Any], renamed: Mapping[str, str]) -> None:
+    """Raise UsageError unless each rename leads from a name that is no longer a field to one that is."""
+    name, fields = row_type.python.__name__, {field.column for field in row_type.fields}
+    for old, new in latest_names(renamed).items():
+        if old in fields:
+            raise UsageError(f"`renamed` maps former names to new ones, but {old!r} is still a field of {name}")
+        if new not in fields:
+            raise UsageError(f"`renamed` maps {old!r} to {new!r}, which is not a field of {name}")
+
+
+def missing_columns(
+    row_type: RowType[Any], key: Sequence[str], table: ReplicatedTable, renamed: Mapping[str, str]
+) -> dict[str, str]:
     """Return the columns to add, with their types. Raises RegistrationError, naming the field, if more is needed."""
-    name, table_key = row_type.python.__name__, [column.name for column in table.key]
+    name, table_key = row_type.python.__name__, [column.name for column in table.key if not is_internal(column.name)]
     if set(key) != set(table_key):
         raise RegistrationError(
-            f"table {table.table!r} has the key {table_key}, not {list(key)}; a key cannot change, so use a new table"
+            f"table {table.text!r} has the key {table_key}, not {list(key)}; a key cannot change, so use a new table"
         )
-    declared = {column.name: column.type for column in (*table.key, *table.columns)}
-    renamed = {old: column.name for column in table.columns for old in column.former_names}
-    missing = {}
+    declared = {column.name: column.declared for column in (*table.key, *table.columns.values())}
+    latest, missing, taken = latest_names(renamed), {}, set()
     for field in row_type.fields:
-        found, problem = declared.get(field.column), ""
-        if found is None and field.column in renamed:
-            problem = f"its column was renamed to {renamed[field.column]!r}"
-        elif found is None and field.required:
+        names = map(table.current_name, (field.column, *(old for old in latest if latest[old] == field.column)))
+        column, problem = next((each for each in names if each in declared), None), ""
+        if column is None and field.required:
             problem = "it is new, so existing rows have no value for it; give it a default or make it optional"
-        elif found is None:
+        elif column is None:
             missing[field.column] = field.kind.sql
-        elif affinity_of(found, strict=False).value != field.kind.sql:
+        elif column in taken:
+            problem = SHARED_COLUMN
+        elif affinity_of(found := declared[column], strict=False).value != field.kind.sql:
             problem = (
                 f"{field.kind.name} needs a {field.kind.sql} column, but the column is {found or 'untyped'}; "
                 "keep the field's type, or add a field with another name"
             )
         if problem:
-            raise RegistrationError(f"field {field.name!r} of {name} does not fit table {table.table!r}: {problem}")
+            raise RegistrationError(f"field {field.name!r} of {name} does not fit table {table.text!r}: {problem}")
+        taken.add(column)
     return missing

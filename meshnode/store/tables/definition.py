@@ -52,6 +52,10 @@ class ReplicatedTable:
         """Whether each row can be written only by the site that its key names (profile §5.11)."""
         return ORIGIN in self.key_names
 
+    def current_name(self, name: str) -> str:
+        """Return the name that a column has now, given any of its names."""
+        return self.aliases.get(name, name)
+
     def takes(self, event: Event) -> bool:
         """Return whether a logged event applies to a row. An older version may have logged a forged one."""
         return event.key is not None and self.resolves(event.key) and not is_forged(event)

@@ -10,8 +10,8 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.limits import FORMER_NAMES
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError, UsageError
+from meshnode.limits import FORMER_NAMES, RENAMES_PER_TABLE
 from meshnode.store.sqlite.database import Tx
 
 V = TypeVar("V")
@@ -71,6 +71,20 @@ def earlier_names(renames: Sequence[Rename], name: str) -> list[str]:
     for later in found:
         found.extend(old for old, new in renames if new == later and old not in found)
     return found[1:]
+
+
+def latest_names(renamed: Mapping[str, str]) -> dict[str, str]:
+    """Map each former name that a caller has declared to the end of its chain of renames. Raises UsageError."""
+    if not isinstance(renamed, Mapping) or not all(isinstance(name, str) for pair in renamed.items() for name in pair):
+        raise UsageError('`renamed` must map former names to new ones, as in {"title": "heading"}')
+    if len(renamed) > RENAMES_PER_TABLE:
+        raise UsageError(f"a table can have at most {RENAMES_PER_TABLE} column renames")
+    latest = dict(renamed)
+    for _ in range(len(latest).bit_length()):  # each pass doubles the steps taken
+        latest = {old: latest.get(new, new) for old, new in latest.items()}
+    if circular := latest.keys() & latest.values():
+        raise UsageError(f"`renamed` leads back to {min(circular)!r}; a former name cannot be used again")
+    return latest
 
 
 def with_current_names(values: Mapping[str, V], aliased: Mapping[str, str]) -> Mapping[str, V]:
