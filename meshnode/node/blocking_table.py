@@ -39,10 +39,19 @@ class BlockingTable(Generic[T]):
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        indexes: Sequence[str | Sequence[str]] | None = None,
+        search: str | Sequence[str] | None = None,
     ) -> Self:
         """Create the SQL table or add its missing columns, register it for replication, and return self."""
         self._node.run(
-            lambda _: self._table.create(key=key, own_numbers=own_numbers, table_class=table_class, renamed=renamed)
+            lambda _: self._table.create(
+                key=key,
+                own_numbers=own_numbers,
+                table_class=table_class,
+                renamed=renamed,
+                indexes=indexes,
+                search=search,
+            )
         )
         return self
 

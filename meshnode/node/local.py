@@ -16,6 +16,7 @@ from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.joining.home_files import finish_merge
 from meshnode.features.retention import maintenance
+from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_writes import Write
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.home.database_file import DatabaseFile, database_of
@@ -81,6 +82,9 @@ class LocalNode(Operations, TableAccess):
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
         """Apply writes prepared by a `Table` or `Transaction` atomically."""
         return await self._services.tables.write_rows(writes)
+
+    async def _set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
+        await self._services.tables.set_indexes(name, indexes)
 
     async def _capture_sql_writes(self, schema: str, table: str) -> None:
         await self._runtime.files.flush_tables([(schema, table)])

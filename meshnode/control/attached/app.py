@@ -29,6 +29,7 @@ from meshnode.features.apps.projection import Projection
 from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.history.queries import limited_query
 from meshnode.features.tables.change_feed import ChangeFeed
+from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_writes import Intent, Write, check_patches, named_key
 from meshnode.features.tables.table_access import TableAccess
@@ -187,6 +188,9 @@ class Attached(TableAccess):
         name = self._own(table)
         view = await (await self._node()).alter_table(table_text(self.schema, name), add_columns=add_columns)
         return await self._copied(name, view)
+
+    async def _set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
+        await self._running.set_indexes(name, indexes)
 
     async def _copied(self, name: str, original: TableView) -> TableView:
         """Wait until the copy of a table has all its columns, and describe it."""

@@ -12,6 +12,7 @@ from meshnode.api.views.apps import WrittenView
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError, TransportError
 from meshnode.features.apps.projection import Attachment, Projection
+from meshnode.features.tables.indexes import Indexes
 from meshnode.home.directory import Home
 from meshnode.home.lock import unreachable_node, unreachable_text
 from meshnode.util.log_events import LogEvent, log_event
@@ -68,6 +69,10 @@ class ProjectionFollower:
                 log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="following the node")
                 self._set_state(None, MeshError(f"cannot update the attached database: {error!r}"))
                 await asyncio.sleep(REST_S)
+
+    async def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
+        """Index a table of the copy, between two pages."""
+        await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.set_indexes, name, indexes)
 
     async def close(self) -> None:
         """Close the database. Call this after `run` has ended."""

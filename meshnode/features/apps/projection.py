@@ -18,10 +18,12 @@ from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreErro
 from meshnode.features.apps import projection_tables
 from meshnode.features.apps.projection_rows import Feed, IncomingChange, Rows, SnapshotPruner
 from meshnode.features.retention.vacuum import vacuum
+from meshnode.features.tables.indexes import Indexes, set_indexes
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import queries, search_index
 
 IDLE_PAGES: Final = 256  # changes to other schemas that may pass before the position is saved
 
@@ -87,6 +89,10 @@ class Projection:
             self._erase()
         return bool(now.epoch) or sweep is not None
 
+    def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
+        """Give a table of the copy the indexes that the app declares."""
+        self._transact(lambda tx: set_indexes(tx, self._database.sqlite, name, indexes))
+
     def close(self) -> None:
         """Save the position and close the database."""
         with suppress(StoreError):
@@ -136,6 +142,10 @@ class Projection:
             feed.end()
             return now.lost(), sweep
         sweep.end(tx, sweeping, [each.name for each in now.shapes])
+        if now.erasing:
+            for _, table in queries.registered_tables(tx):
+                if not isinstance(table, str):
+                    search_index.erase_deleted(tx, table)
         feed.end()
         return msgspec.structs.replace(now, epoch=page.epoch, seq=page.seq, erasing=False), None
 

@@ -9,7 +9,7 @@ from meshnode.api.views.apps import ColumnShape, TableShape
 from meshnode.errors import RegistrationError
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables import renames, row_states
+from meshnode.store.tables import queries, renames, row_states, search_index
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table, table_exists
 from meshnode.store.tables.renames import Rename
@@ -39,6 +39,8 @@ def sync_tables(tx: Tx, known: Mapping[str, TableShape], shapes: Iterable[TableS
         if before == shape:
             continue
         needs_snapshot = needs_snapshot or before is not None
+        aliases = [Rename(*pair) for pair in shape.aliases.items()]
+        renames.write(tx, _number_of(tx, shape.name), aliases)
         if before is not None and _keeps_columns(before, shape):
             for old, new in zip(before.columns, shape.columns, strict=False):
                 if old.name != new.name:
@@ -47,7 +49,7 @@ def sync_tables(tx: Tx, known: Mapping[str, TableShape], shapes: Iterable[TableS
                 tx.execute(f"ALTER TABLE main.{quote(shape.name)} ADD COLUMN {_declared(column)}")
         else:
             _recreate(tx, shape)
-        renames.write(tx, _number_of(tx, shape.name), [Rename(*pair) for pair in shape.aliases.items()])
+            search_index.rebuild(tx, queries.Table(tx, SCHEMA, shape.name).destination)
     return needs_snapshot
 
 

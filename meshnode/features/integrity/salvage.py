@@ -38,7 +38,7 @@ from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes
+from meshnode.store.tables import adopted_files, catalog, origins, queries, renames, search_index, shapes
 from meshnode.store.tables.manifest import Manifest
 
 # The values of `meshnode_meta` that are carried over, each with the reader that validates it.
@@ -286,6 +286,9 @@ class Rebuilder:
     def _finish(self, context: Context, tx: Tx) -> None:
         # Triggers come last: they already fired when the restored rows were first written.
         self._report.losses += self._copier.create_all(tx, "trigger")
+        for _, table in queries.registered_tables(tx):
+            if not isinstance(table, str):
+                search_index.rebuild(tx, table)
         catalog.write_seen(tx, catalog.read_now(tx))
         tx.execute("DELETE FROM meshnode_changes")
         losses = "".join(f". Not salvaged: {each}" for each in self._report.losses)

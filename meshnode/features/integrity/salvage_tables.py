@@ -9,6 +9,7 @@ from meshnode.errors import StoreError
 from meshnode.features.integrity.salvage_reader import Salvage, attempt, insert
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import search_index
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.eligibility import table_exists
 from meshnode.store.tables.manifest import SchemaObject
@@ -26,8 +27,10 @@ class TableCopier:
         """Return the number of rows copied per table. Raises StoreError rather than leave a table out."""
         copied = {}
         tx.execute("PRAGMA ignore_check_constraints = ON")
-        for table in self._objects("table"):
-            if not table.root:
+        tables = self._objects("table")
+        derived, shadows = search_index.derived_tables(table.name for table in tables)
+        for table in (each for each in tables if each.name not in shadows):
+            if not table.root and table.name not in derived:
                 tx.allow_schema_edits(self._sqlite)
                 _declare_virtual(tx, table)
             elif error := self._create(tx, table):
@@ -35,7 +38,7 @@ class TableCopier:
                     f"cannot recreate table {table.name!r} ({error}), so the database was left unchanged: use "
                     "`meshnode restore FILE`, or recover the file with the application's own SQLite"
                 )
-            else:
+            elif table.name not in derived:
                 copied[table.name] = self._copy_rows(tx, table.name)
         tx.execute("PRAGMA ignore_check_constraints = OFF")
         if table_exists(tx, "sqlite_sequence"):

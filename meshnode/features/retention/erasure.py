@@ -6,7 +6,7 @@ for the row can be acknowledged and discarded.
 
 SQLite leaves deleted data in free space, so the transaction also marks an erasure as due. `erase` rewrites the file,
 empties the WAL and clears the mark. If a crash or a reader prevents that, an `erasure-due` notice is recorded and the
-maintenance task retries. Other devices, and the application's own copies such as a full-text index, are not affected.
+maintenance task retries. Other devices, and copies that the application has made itself, are not affected.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from meshnode.store.log import changes, event_log, held, notices, removed_ranges
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
-from meshnode.store.tables import adopted_files, row_heads, row_states, skipped_versions, withholding
+from meshnode.store.tables import adopted_files, row_heads, row_states, search_index, skipped_versions, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 from meshnode.store.tables.token_keys import complete_key
@@ -147,6 +147,7 @@ def _forget_row(
         held.remember_token(tx, destination.no, cbor.encode(without_internal(key)), int(key[destination.key[1].name]))
     entry.forgotten = True
     shown = remove_row(context, tx, entry, destination, key_bytes, key)
+    search_index.erase_deleted(tx, destination)
     erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
     adopted_files.request_erasure(tx, destination.no)
     erasure_store.remove_changes(tx, destination.no, key_bytes)

@@ -24,6 +24,7 @@ from meshnode.engine.delivery.policy import PolicyChange, classify
 from meshnode.engine.schema import alter, removal
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.tables.indexes import Indexes, set_indexes
 from meshnode.features.tables.queries import TableQueries
 from meshnode.features.tables.reinserts import marking_inserts
 from meshnode.features.tables.row_writes import Intent, Write, receipt_of, untyped_write, write_rows
@@ -32,7 +33,7 @@ from meshnode.features.tables.undelivered import undelivered_warnings
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import removed_tables
+from meshnode.store.tables import catalog, removed_tables
 from meshnode.store.tables.renames import latest_names
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -101,6 +102,15 @@ class TableService:
 
         await self._runtime.write(lambda engine: engine.context.transact(lambda tx: change(engine.context, tx)))
         return await self._changed_table(table_text(schema, name))
+
+    async def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
+        def change(context: Context, tx: Tx) -> None:
+            before = catalog.version_now(tx)
+            set_indexes(tx, context.env.sqlite, name, indexes)
+            if catalog.version_now(tx) != before and (seen := catalog.read_seen(tx)) and seen.version == before:
+                catalog.write_seen(tx, catalog.read_now(tx))  # no table has changed, so none needs a rescan
+
+        await self._runtime.storage.transact(change)
 
     async def remove_table(self, table: str) -> RemovedTableView:
         (schema, name), linked = parse_table(table), self._runtime.peers.linked

@@ -13,6 +13,7 @@ from meshnode.api.views.common import ChangeView, Receipt, RowView, TableView, p
 from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.field_types import format_value, to_column_value
+from meshnode.features.tables.indexes import Indexes, parse_indexes
 from meshnode.features.tables.row_pages import RowPages, row_count
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
 from meshnode.features.tables.row_types import RowType
@@ -43,6 +44,8 @@ class Host(Protocol):
     async def write_rows(self, writes: Sequence[Write]) -> Receipt: ...
 
     async def _capture_sql_writes(self, schema: str, table: str) -> None: ...
+
+    async def _set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None: ...
 
     async def add_table(
         self,
@@ -93,6 +96,8 @@ class Table(Generic[T]):
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        indexes: Sequence[str | Sequence[str]] | None = None,
+        search: str | Sequence[str] | None = None,
     ) -> Self:
         """Create the SQL table from the row type if it is missing, register it for replication, and return self.
 
@@ -105,6 +110,9 @@ class Table(Generic[T]):
 
         `renamed` maps the former names of fields to their new ones. The values are kept, and versions of the
         application that use a former name keep working.
+
+        `indexes` lists the fields, or tuples of fields, to index on this device. `search` lists the fields of a
+        full-text index, which queries read as the FTS5 table `NAME_search`. Each replaces its earlier declaration.
         """
         if not self.row_type.fields:
             raise UsageError(f"create() on table {self.name!r} needs a row type; pass one, or use `node.add_table`")
@@ -118,6 +126,7 @@ class Table(Generic[T]):
                 raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int, bytes or UUID")
         keys = {name: declared.pop(name) for name in names}
         check_renamed(self.row_type, renamed or {})
+        wanted = parse_indexes(self.row_type, names, indexes, search)
         add = partial(
             self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class, renamed=renamed
         )
@@ -131,6 +140,7 @@ class Table(Generic[T]):
             await add({column.name: column.declared for column in found.key if column.name in keys}, {})
             if missing:
                 await self._host.alter_table(self.name, add_columns=missing)
+        await self._host._set_indexes((self.schema, self.plain_name), wanted)
         return self
 
     def _definition(self, tx: Tx) -> ReplicatedTable | None:

@@ -17,8 +17,12 @@ from meshnode.util.sqlite_uri import sqlite_uri
 STATEMENT_CACHE = 64
 # Authorizer return codes and action codes (https://www.sqlite.org/c3ref/c_alter_table.html).
 _OK, _DENY = 0, 1
-_READ = 20
+_PRAGMA, _READ, _UPDATE = 19, 20, 23
 _READING = frozenset({_READ, 21, 31, 33})  # READ, SELECT, FUNCTION, RECURSIVE
+# SQLite compiles these on behalf of a virtual table, such as a full-text index. None can change a read-only file.
+_VIRTUAL_TABLE = frozenset(
+    {(_UPDATE, "sqlite_master", "main"), (_PRAGMA, "data_version", "main"), (_PRAGMA, "page_size", "main")}
+)
 _LIMIT_LENGTH = 0  # SQLITE_LIMIT_LENGTH
 _PROGRESS_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
 
@@ -98,10 +102,10 @@ class Reader:
         Any other statement raises the module's DatabaseError with the message "not authorized".
         """
 
-        def allow(action: int, table: str | None, _other: str | None, _database: str | None, _by: str | None) -> int:
+        def allow(action: int, table: str | None, _other: str | None, database: str | None, _by: str | None) -> int:
             if action == _READ and table is not None:
                 reads.add(table)
-            return _OK if action in _READING else _DENY
+            return _OK if action in _READING or (action, table, database) in _VIRTUAL_TABLE else _DENY
 
         with tx.authorizer(allow):
             return tx.execute(sql, parameters)

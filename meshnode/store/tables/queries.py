@@ -135,7 +135,7 @@ class Table:
         return {name: presentable(value) for name, value in zip(self.destination.columns, found, strict=False)}
 
     def with_cleared_columns(self) -> Iterator[Row]:
-        """Yield the live rows that have a column which a delete cleared. This scans the table's row states."""
+        """Yield the live rows that have a column which a delete cleared."""
         for key_bytes, state in row_states.resurrected(self._tx, self.destination.no):
             if state.cleared(self.destination.columns) and (row := self._row(key_bytes, state)) is not None:
                 yield row

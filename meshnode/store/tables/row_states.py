@@ -17,6 +17,9 @@ StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 
 _SIZES: Final = (1, 8, 64, 512)  # keys per query; few sizes, so that prepared statements are reused
 _DELETED_BYTES: Final = len(RowState(bytes(64)).pack())
+# A packed state is the MessagePack array [tombstone or nil, groups], and a deleted row has no groups.
+_RESURRECTED: Final = f"state >= x'92c4' AND length(state) > {_DELETED_BYTES} AND reason IS NULL"
+_RESURRECTED_INDEX: Final = "meshnode_rows_resurrected"
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowState, str | None]]:
@@ -102,14 +105,16 @@ def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:
         after = found[-1][0]
 
 
+def index_resurrected(tx: Tx) -> None:
+    """Let `resurrected` work without a scan. Only typed tables need this index, so it is not part of the format."""
+    tx.execute(f"CREATE INDEX IF NOT EXISTS main.{_RESURRECTED_INDEX} ON meshnode_rows (table_no) WHERE {_RESURRECTED}")
+
+
 def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
     """Return the key and state of each row that exists above a tombstone and is not withheld."""
-    # A packed state is the MessagePack array [tombstone or nil, groups], and a deleted row has no groups.
-    found = tx.execute(
-        "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND state >= x'92c4' AND length(state) > ?"
-        " AND reason IS NULL",
-        (table_no, _DELETED_BYTES),
-    )
+    is_indexed = tx.execute(f"PRAGMA main.index_info({_RESURRECTED_INDEX})").fetchall()
+    source = f"meshnode_rows INDEXED BY {_RESURRECTED_INDEX}" if is_indexed else "meshnode_rows"
+    found = tx.execute(f"SELECT key, state FROM {source} WHERE table_no = ? AND {_RESURRECTED}", (table_no,))  # noqa: S608
     return [(key, unpack_state(state)) for key, state in found]
 
 

@@ -1,0 +1,111 @@
+"""The full-text index of a replicated table: a local FTS5 table that triggers keep current.
+
+FTS5 finds a row only by an integer, which replicated tables lack, so a second table numbers the keys. The index has its
+own copy of the text, so that a write which misses the triggers cannot corrupt it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.eligibility import table_exists
+
+_KEYS: Final = "meshnode_search_keys_"  # this table also marks the index as meshnode's
+_EVENTS: Final = ("insert", "update", "delete")
+_SHADOWS: Final = ("data", "idx", "content", "docsize", "config")
+
+
+def declare(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
+    """Create, replace or, without columns, drop the index. Does nothing if it is intact and has these columns."""
+    if _columns(tx, table) != list(columns) or not _has_triggers(tx, table):
+        _drop(tx, table)
+        if columns:
+            _create(tx, table, columns)
+
+
+def rebuild(tx: Tx, table: ReplicatedTable) -> None:
+    """Recreate the table's index from its rows, if it has one."""
+    columns = [name for name in _columns(tx, table) if table.current_name(name) in table.columns]
+    _drop(tx, table)
+    if columns:
+        _create(tx, table, columns)
+
+
+def erase_deleted(tx: Tx, table: ReplicatedTable) -> None:
+    """Remove the words of deleted rows and replaced values, which FTS5 otherwise only marks as deleted."""
+    if _columns(tx, table) and _has_triggers(tx, table):
+        index = quote(_index_name(table.text))
+        tx.execute(f"INSERT INTO main.{index} ({index}) VALUES ('rebuild')")  # noqa: S608
+    else:
+        rebuild(tx, table)
+
+
+def derived_tables(names: Iterable[str]) -> tuple[set[str], set[str]]:
+    """Given a database's table names, return those that `rebuild` fills, and those that FTS5 creates for them."""
+    keys = {name for name in names if name.startswith(_KEYS)}
+    indexes = {_index_name(name.removeprefix(_KEYS)) for name in keys}
+    return keys | indexes, {f"{name}_{suffix}" for name in indexes for suffix in _SHADOWS}
+
+
+def _index_name(table: str) -> str:
+    return f"{table}_search"
+
+
+def _trigger_name(table: ReplicatedTable, event: str) -> str:
+    return f"meshnode_search_{event}_{table.text}"
+
+
+def _has_triggers(tx: Tx, table: ReplicatedTable) -> bool:
+    return all(table_exists(tx, _trigger_name(table, event)) for event in _EVENTS)
+
+
+def _columns(tx: Tx, table: ReplicatedTable) -> list[str]:
+    """Return the indexed columns under the names that they were declared with."""
+    if not table_exists(tx, _KEYS + table.text):
+        return []
+    found = tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (_index_name(table.text),)).fetchall()
+    return [name for (name,) in found if name not in table.key_names]
+
+
+def _drop(tx: Tx, table: ReplicatedTable) -> None:
+    for event in _EVENTS:
+        tx.execute(f"DROP TRIGGER IF EXISTS main.{quote(_trigger_name(table, event))}")
+    if table_exists(tx, _KEYS + table.text):
+        tx.execute(f"DROP TABLE IF EXISTS main.{quote(_index_name(table.text))}")
+        tx.execute(f"DROP TABLE main.{quote(_KEYS + table.text)}")
+
+
+def _create(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
+    index, keys = quote(_index_name(table.text)), quote(_KEYS + table.text)
+    key, texts = [quote(column.name) for column in table.key], list(map(quote, columns))
+    sources = [*key, *(quote(table.current_name(name)) for name in columns)]
+    slots = ", ".join(f"k{number}" for number in range(len(key)))
+
+    def values(row: str, names: Sequence[str]) -> str:
+        return ", ".join(f"+{row}.{name}" for name in names)  # an affinity would prevent lookups in `keys`
+
+    def number(row: str) -> str:
+        return f"(SELECT no FROM {keys} WHERE ({slots}) = ({values(row, key)}))"  # noqa: S608
+
+    def remove(row: str) -> str:
+        return f"DELETE FROM {index} WHERE rowid = {number(row)}; DELETE FROM {keys} WHERE no = {number(row)};"  # noqa: S608
+
+    add_key = f"INSERT INTO {keys} ({slots}) SELECT {values('new', key)}"
+    add_text = f"INSERT INTO {index} (rowid, {', '.join(key + texts)}) SELECT {number('new')}, {values('new', sources)}"
+    add = f"{remove('new')} {add_key}; {add_text};"  # INSERT OR REPLACE fires no delete trigger
+    tx.execute(
+        f"CREATE VIRTUAL TABLE main.{index} USING fts5({', '.join([f'{name} UNINDEXED' for name in key] + texts)})"
+    )
+    tx.execute(f"CREATE TABLE main.{keys} (no INTEGER PRIMARY KEY, {slots}, UNIQUE ({slots}))")
+    for fill in (add_key, add_text):
+        tx.execute(f"{fill} FROM {table.quoted} AS new")
+    for event, when, body in (
+        ("insert", "INSERT", add),
+        ("update", f"UPDATE OF {', '.join(sources)}", f"{remove('old')} {add}"),
+        ("delete", "DELETE", remove("old")),
+    ):
+        name = quote(_trigger_name(table, event))
+        tx.execute(f"CREATE TRIGGER main.{name} AFTER {when} ON {quote(table.text)} BEGIN {body} END")
