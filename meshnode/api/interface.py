@@ -30,6 +30,7 @@ from meshnode.api.views.common import (
     HistoryRequest,
     IdentityView,
     ImportReport,
+    Key,
     NoticeView,
     PeerView,
     PolicyView,
@@ -366,9 +367,11 @@ class Operations:
 
     @operation("history_queries", raises=(NotFoundError,))
     async def history(
-        self, table: str, key: Values, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
+        self, table: str, key: Key, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
     ) -> RowHistory:
         """Return who changed a row and when, with old and new values, newest first. The row may be deleted.
+
+        In Python, `key` may be anything that `Table.get` takes.
 
         A page has at most 1,000 entries and about 1 MiB. To continue, pass its last event id as `before`. Raises
         NotFoundError if this device knows no row with this key.
@@ -404,14 +407,12 @@ class Operations:
         """
 
     @operation("history_queries", raises=(NotFoundError, BusyError), waits=True)
-    async def preview_revert(
-        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None
-    ) -> RevertReport:
+    async def preview_revert(self, table: str, key: Key = None, *, to_ms: int, by: str | None = None) -> RevertReport:
         """Return what `revert` would change, without writing."""
 
     @operation("reverts", raises=(*_WRITING, BusyError), waits=True)
     async def revert(
-        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
+        self, table: str, key: Key = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
     ) -> RevertReport:
         """Give a row, or every row of a table, the values that it had at the Unix time `to_ms`, by writing new events.
 

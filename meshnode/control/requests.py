@@ -13,6 +13,7 @@ import msgspec
 
 from meshnode.api.json_values import to_json
 from meshnode.api.operation import Operation
+from meshnode.api.views.common import Values
 
 API = "/v1"
 BODY_BYTES = 64 * 1024 * 1024  # per request; guards against a faulty program of the same user
@@ -68,8 +69,10 @@ def request_struct(operation: Operation) -> type[Arguments]:
         if name == "self" or any(get_origin(part) is Callable for part in get_args(hints[name])):
             continue
         required = parameter.default is parameter.empty or _REQUIRED.get(operation.name) == name
-        kind = _FIELD_TYPES.get(name) or _json_type(hints[name])
-        if name in _FIELD_TYPES and parameter.default is None:
+        # In JSON, a row's key always names its columns.
+        replacement = Values if (name, hints[name]) == ("key", Any) else _FIELD_TYPES.get(name)
+        kind: Any = replacement or _json_type(hints[name])
+        if replacement and parameter.default is None:
             kind |= None
         fields.append((name, kind, msgspec.NODEFAULT if required else parameter.default))
     title = _STRUCT_NAMES.get(operation.name, operation.name.title().replace("_", ""))

@@ -128,5 +128,9 @@ class BlockingTable(Generic[T]):
         """Build the write for `delete` without applying it."""
         return self._table.deleting(key)
 
+    def deleting_where(self, where: Where | Mapping[str, Any]) -> Write:
+        """Build the write for `delete_where` without applying it."""
+        return self._table.deleting_where(where)
+
     def __repr__(self) -> str:
         return f"Blocking{self._table!r}"

@@ -24,6 +24,9 @@ Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/com
 Values: TypeAlias = dict[str, Value]
 """Column name to value."""
 
+Key: TypeAlias = Any
+"""A row's primary key: the value of the key column, or a mapping of column names to values for a composite key."""
+
 _SHOWN = 40  # characters of an invalid table name quoted in an error
 IDENTITY_CHOICE_HINT = (
     "run `meshnode identity resume` on the copy that keeps this identity, and `meshnode identity renew INVITE` on "

@@ -19,7 +19,7 @@ import msgspec
 from meshnode.api.interface import ATTACHMENT_WAIT_S, DEFAULT_IMPORT, HISTORY_PER_PAGE, QUERY_S
 from meshnode.api.views.apps import RowWrite
 from meshnode.api.views.blobs import AttachmentProgress
-from meshnode.api.views.common import PeerView, Receipt, TableView, Value, Values, table_text
+from meshnode.api.views.common import Key, PeerView, Receipt, TableView, Value, Values, table_text
 from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
 from meshnode.control.attached.follower import ProjectionFollower, is_permanent_error, not_running_message
@@ -30,8 +30,9 @@ from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.history.queries import limited_query
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.indexes import Indexes
+from meshnode.features.tables.keys import named_key, stored_key
 from meshnode.features.tables.row_pages import matching_keys
-from meshnode.features.tables.row_writes import Intent, Write, check_patches, named_key
+from meshnode.features.tables.row_writes import Intent, Write, check_patches
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import DatabaseFile
@@ -232,7 +233,9 @@ class Attached(TableAccess):
         self.refuse_in_transaction()
 
         def asked(tx: Tx) -> tuple[list[RowWrite], int]:
-            rows = [row for each in writes for row in self._asked(tx, each)]
+            rows: list[RowWrite] = []
+            for each in writes:
+                rows += self._asked(tx, each, rows)
             check_patches(tx, SCHEMA, writes)
             return rows, queries.last_change(tx)
 
@@ -269,9 +272,10 @@ class Attached(TableAccess):
     # --- history
 
     async def history(
-        self, table: str, key: Values, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
+        self, table: str, key: Key, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
     ) -> RowHistory:
         """Return who changed a row and when, as `Node.history` does."""
+        key = await self._key_columns(table, key)
         return await (await self._node()).history(self._qualified(table), key, before=before, limit=limit)
 
     async def find_rows(
@@ -305,22 +309,28 @@ class Attached(TableAccess):
         """Run one SELECT on the app's database, with the limits of `Node.run_query`."""
         return await limited_query([self.storage.file], sql, params, timeout_s)
 
-    async def preview_revert(
-        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None
-    ) -> RevertReport:
+    async def preview_revert(self, table: str, key: Key = None, *, to_ms: int, by: str | None = None) -> RevertReport:
         """Return what `revert` would change, without writing."""
+        key = None if key is None else await self._key_columns(table, key)
         return await (await self._node()).preview_revert(self._qualified(table), key, to_ms=to_ms, by=by)
 
     async def revert(
-        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
+        self, table: str, key: Key = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
     ) -> RevertReport:
         """Revert a row or a table as `Node.revert` does, and return once the copy shows the result."""
         self.refuse_in_transaction()
+        key = None if key is None else await self._key_columns(table, key)
         report = await (await self._node()).revert(self._qualified(table), key, to_ms=to_ms, by=by, previewed=previewed)
         await self.write_rows([])  # its answer says how far the copy must catch up
         return report
 
     # --- internals
+
+    async def _key_columns(self, table: str, key: Key) -> Values:
+        name, stored = self._own(table), stored_key(table, key)
+        if isinstance(stored, Mapping):
+            return dict(stored)
+        return await self.storage.read(lambda tx: named_key(queries.Table(tx, SCHEMA, name).destination, stored))
 
     def _qualified(self, table: str) -> str:
         return table_text(self.schema, self._own(table))
@@ -361,12 +371,17 @@ class Attached(TableAccess):
             if self._left:
                 raise ClosedError("this app was detached")
 
-    def _asked(self, tx: Tx, write: Write) -> list[RowWrite]:
+    def _asked(self, tx: Tx, write: Write, earlier: Sequence[RowWrite]) -> list[RowWrite]:
         name = self._own(table_text(write.schema, write.table))
         if write.intent is Intent.DELETE_WHERE:
             assert write.condition is not None
             found = matching_keys(tx, queries.Table(tx, SCHEMA, name), write.condition)
-            return [RowWrite(table=name, intent="delete", key=key) for key in found]
+            gone = {
+                frozenset((row.key or {}).items()) for row in earlier if (row.table, row.intent) == (name, "delete")
+            }
+            return [
+                RowWrite(table=name, intent="delete", key=key) for key in found if frozenset(key.items()) not in gone
+            ]
         key = write.key
         if key is not None and not isinstance(key, Mapping):
             key = named_key(queries.Table(tx, SCHEMA, name).destination, key)

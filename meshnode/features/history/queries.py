@@ -9,7 +9,7 @@ from typing import Final
 
 from meshnode.api.interface import HISTORY_PER_PAGE, QUERY_S
 from meshnode.api.json_values import validate_value
-from meshnode.api.views.common import Value, Values
+from meshnode.api.views.common import Key, Value
 from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.errors import UsageError
 from meshnode.features.history.revert_plan import RevertPlan
@@ -36,7 +36,7 @@ class HistoryQueries:
         self._runtime = runtime
 
     async def history(
-        self, table: str, key: Values, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
+        self, table: str, key: Key, *, before: str | None = None, limit: int = HISTORY_PER_PAGE
     ) -> RowHistory:
         runtime = self._runtime
         if type(limit) is not int or limit < 1:
@@ -86,9 +86,7 @@ class HistoryQueries:
         files = [DatabaseFile(path) for each in paths if (path := runtime.home.path / each).exists()]
         return await limited_query([*files, runtime.storage.file], sql, params, timeout_s)
 
-    async def preview_revert(
-        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None
-    ) -> RevertReport:
+    async def preview_revert(self, table: str, key: Key = None, *, to_ms: int, by: str | None = None) -> RevertReport:
         def preview(tx: Tx) -> RevertReport:
             plan = plan_revert(tx, self._runtime, table, to_ms, by)
             tally = Tally(plan)

@@ -7,7 +7,7 @@ from functools import cached_property
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
-from meshnode.api.views.common import Values
+from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.errors import BusyError
 from meshnode.features.adoption.sync import base_rows
@@ -54,12 +54,12 @@ class RevertPlan:
         self._site = meta.read_bytes(history.tx, meta.SITE)
         self._unwritten = UnwrittenCells(history)
 
-    def steps(self, key: Values | None, after: bytes = b"") -> Iterator[list[Step]]:
+    def steps(self, key: Key, after: bytes = b"") -> Iterator[list[Step]]:
         """Yield the steps for each key, in order. If an id has had several rows, all are reverted or none."""
         if key is None:
             yield from self._grouped_steps(self.history.states(after))
             return
-        states = self.history.states_of(key)
+        states = self.history.states_of(self.history.key_columns(key))
         # An id names the row that the file shows, and not another that the user may never have seen.
         hidden = {each for each, state in states if len(states) > 1 and state.exists and self._is_hidden(each)}
         yield from self._grouped_steps(each for each in states if each[0] not in hidden)

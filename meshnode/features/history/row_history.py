@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.api.interface import PAGE_BYTES, values_size
-from meshnode.api.views.common import Values
+from meshnode.api.views.common import Key
 from meshnode.api.views.history import CellChange, HistoryEntry, RowHistory
 from meshnode.errors import UsageError
 from meshnode.features.history.table_history import TableHistory, time_of
@@ -29,8 +29,9 @@ from meshnode.store.tables.queries import presentable
 _NO_CONTENT: Final = "changes to column {} are left out where this device lacks the content of a large value"
 
 
-def row_history(history: TableHistory, key: Values, before: str | None, limit: int) -> RowHistory:
+def row_history(history: TableHistory, key: Key, before: str | None, limit: int) -> RowHistory:
     """Return a page of a row's history, newest first."""
+    key = history.key_columns(key)
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
     rows = [[event for _, event in history.events(key_bytes)] for key_bytes, _ in history.states_of(key)]
     ranked = [each for number, events in enumerate(rows, 1) for each in _entries(history, events, names, number)]

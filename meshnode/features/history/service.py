@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.api.interface import values_size
-from meshnode.api.views.common import Values, parse_table
+from meshnode.api.views.common import Key, parse_table
 from meshnode.api.views.history import RevertedRow, RevertReport
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.core.context import Context
@@ -37,7 +37,7 @@ class RevertService:
         self._transactions = transactions
 
     async def revert(
-        self, table: str, key: Values | None = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
+        self, table: str, key: Key = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
     ) -> RevertReport:
         self._transactions.check_outside()
         runtime = self._runtime

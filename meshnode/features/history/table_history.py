@@ -12,10 +12,11 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from meshnode.api.json_values import validate_values
-from meshnode.api.views.common import Values, parse_table
+from meshnode.api.views.common import Key, Values, parse_table
 from meshnode.codec import cbor
 from meshnode.errors import NotFoundError
 from meshnode.features.history.completeness import Completeness
+from meshnode.features.tables.keys import named_key, stored_key
 from meshnode.merge.rows import RowState, fold
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
@@ -85,6 +86,10 @@ class TableHistory:
         stored = (each for each in self._stored_states(after) if each[0] not in self.waiting)
         waiting = ((key, self._state(key)) for key in sorted(self.waiting) if key > after)
         return merge(stored, waiting, key=itemgetter(0))
+
+    def key_columns(self, key: Key) -> Values:
+        """Convert a key as typed tables take it. Raises UsageError."""
+        return named_key(self.table, stored_key(self.table.text, key))
 
     def states_of(self, key: Values) -> list[tuple[bytes, RowState]]:
         """Return the rows that have had a key, oldest first. An adopted table can reuse an id. Raises NotFoundError."""

@@ -17,6 +17,7 @@ from meshnode.engine.apply.local_changes import View
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError
+from meshnode.features.tables.keys import named_key
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_types import RowType
@@ -25,7 +26,7 @@ from meshnode.features.tables.where import Condition
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, Scalar
-from meshnode.model.tokens import is_internal
+from meshnode.model.tokens import without_internal
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
@@ -83,19 +84,6 @@ def check_one_base(rows: Sequence[object], base: object) -> None:
     """Raise UsageError if a base is given for several rows."""
     if base is not None and len(rows) != 1:
         raise UsageError("`base` goes with exactly one row; to save several, upsert each in a transaction")
-
-
-def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
-    """Return the key as a mapping. Raises UsageError if a composite key is given as a single value."""
-    if isinstance(key, Mapping):
-        return dict(key)
-    names = [column.name for column in destination.key if not is_internal(column.name)]
-    if len(names) > 1:
-        raise UsageError(
-            f"table {destination.text!r} has a composite key ({', '.join(names)}); pass a mapping of its columns, such "
-            f"as {{{', '.join(f'{name!r}: …' for name in names)}}}"
-        )
-    return {names[0]: key}
 
 
 def write_rows(context: Context, tx: Tx, writes: Sequence[Write]) -> list[Event]:
@@ -169,8 +157,7 @@ class _Plan:
     def changes(self, write: Write) -> list[LocalChange]:
         destination, table = self._table(write.schema, write.table)
         if write.condition is not None:
-            keys = matching_keys(self._tx, table, write.condition)
-            return [LocalChange(write.schema, write.table, key, None) for key in keys]
+            return self._delete_all(write, destination, matching_keys(self._tx, table, write.condition))
         write = write.for_table(destination)
         key, columns = _split(destination, write)
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
@@ -198,6 +185,13 @@ class _Plan:
                 return []
         self._rows[at] = before.with_columns(columns)
         return [replace(change, columns=columns)]
+
+    def _delete_all(self, write: Write, table: ReplicatedTable, keys: list[dict[str, Any]]) -> list[LocalChange]:
+        """Plan the deletion of those of the rows that no earlier write has deleted."""
+        rows, gone = [((table.no, cbor.encode(without_internal(key))), key) for key in keys], _Planned(None)
+        changes = [LocalChange(write.schema, write.table, key, None) for at, key in rows if self._rows.get(at) != gone]
+        self._rows.update((at, gone) for at, _ in rows)
+        return changes
 
     def _edit(
         self, write: Write, table: queries.Table, change: LocalChange, at: RowId, before: _Planned

@@ -7,18 +7,18 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from copy import deepcopy
 from functools import partial
-from typing import Any, Final, Generic, Protocol, Self, TypeAlias, TypeVar
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from meshnode.api.views.common import ChangeView, Receipt, RowView, TableView, parse_table, table_text
+from meshnode.api.views.common import Key as Key
 from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
-from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.indexes import Indexes, parse_indexes
+from meshnode.features.tables.keys import named_key, stored_key
 from meshnode.features.tables.row_pages import RowPages, row_count
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
 from meshnode.features.tables.row_types import RowType
-from meshnode.features.tables.row_writes import Intent, Write, check_one_base, named_key, no_row_to_edit
-from meshnode.features.tables.row_writes import Key as StoredKey
+from meshnode.features.tables.row_writes import Intent, Write, check_one_base, no_row_to_edit
 from meshnode.features.tables.upgrade import check_renamed, missing_columns
 from meshnode.features.tables.where import Where, condition_of
 from meshnode.runtime import row_queries
@@ -28,9 +28,6 @@ from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
 
 T = TypeVar("T")
-
-Key: TypeAlias = Any
-"""A row's primary key: the value of the key column, or a mapping of column names to values for a composite key."""
 
 _ROWS_ON_THE_LOOP: Final = 64  # larger batches are converted on a thread, to keep the event loop responsive
 
@@ -205,11 +202,11 @@ class Table(Generic[T]):
         def read(tx: Tx) -> tuple[RowType[T], RowView | None]:
             table = queries.Table(tx, self.schema, self.plain_name)
             self.row_type.check(table.destination)
-            row = table.get(named_key(table.destination, stored_key))
+            row = table.get(named_key(table.destination, stored))
             row_type = self.row_type.for_table(table.destination)
             return row_type, None if row is None or row_type.hides(row) else row_queries.row_view(row)
 
-        stored_key = self._key(key)
+        stored = stored_key(self.name, key)
         row_type, found = await self._host.storage.read(read)
         return None if found is None else row_type.row(found)
 
@@ -282,11 +279,13 @@ class Table(Generic[T]):
         if not columns:
             raise UsageError(f"nothing to patch in table {self.name!r}; pass at least one column=value")
         values = row_type.patch(columns)
-        return Write(self.schema, self.plain_name, Intent.PATCH, values, self._key(key), row_type=row_type, base=base)
+        return Write(
+            self.schema, self.plain_name, Intent.PATCH, values, stored_key(self.name, key), row_type=row_type, base=base
+        )
 
     def deleting(self, key: Key) -> Write:
         """Build the write for `delete` without applying it."""
-        return Write(self.schema, self.plain_name, Intent.DELETE, {}, self._key(key))
+        return Write(self.schema, self.plain_name, Intent.DELETE, {}, stored_key(self.name, key))
 
     def deleting_where(self, where: Where | Mapping[str, Any]) -> Write:
         """Build the write for `delete_where` without applying it."""
@@ -294,18 +293,6 @@ class Table(Generic[T]):
             raise UsageError(f"delete_where() on {self.name!r} needs a condition; pass {{}} to delete all rows")
         condition = condition_of(where, self.row_type)
         return Write(self.schema, self.plain_name, Intent.DELETE_WHERE, {}, condition=condition)
-
-    def _key(self, key: Key) -> StoredKey:
-        if key is None:
-            raise RowError(self.name, "", "a key cannot be None")
-        try:
-            return (
-                {name: to_column_value(value) for name, value in key.items()}
-                if isinstance(key, Mapping)
-                else to_column_value(key)
-            )
-        except ValueError as error:
-            raise RowError(self.name, "", f"invalid key {format_value(key)}: {error}") from error
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, {self.row_type.python.__name__})"

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from meshnode.api.views.common import Receipt, Values
 from meshnode.errors import UsageError
 from meshnode.features.tables.row_writes import Intent, Write, check_one_base, untyped_write
+from meshnode.features.tables.where import Where
 
 if TYPE_CHECKING:
     from meshnode.features.tables.table import Key
@@ -27,6 +28,9 @@ class WritableTable(Protocol[T_contra]):
 
     def deleting(self, key: Key) -> Write:
         """Return the write that `delete` would apply."""
+
+    def deleting_where(self, where: Where | Mapping[str, Any]) -> Write:
+        """Return the write that `delete_where` would apply."""
 
 
 class Transaction:
@@ -67,6 +71,19 @@ class Transaction:
     def delete(self, table: WritableTable[Any], key: Key, /) -> None:
         """Queue a delete. The commit raises NotFoundError if the row does not exist."""
         self._add(table.deleting(key))
+
+    def delete_where(self, table: WritableTable[Any], where: Where | Mapping[str, Any], /) -> None:
+        """Queue a delete of the rows that match `where` when the commit begins, like `Table.delete_where`.
+
+        Raises UsageError after an insert or update of the same table, which the condition would not see.
+        """
+        write = table.deleting_where(where)
+        earlier = {each.intent for each in self._writes if (each.schema, each.table) == (write.schema, write.table)}
+        if earlier - {Intent.DELETE, Intent.DELETE_WHERE}:
+            raise UsageError(
+                f"delete_where() does not see this transaction's writes to table {write.table!r}; call it before them"
+            )
+        self._add(write)
 
     def put(self, table: str, key: Values, columns: Values, *, base: Values | None = None) -> None:
         """Queue a write by table name that creates the row if needed, like `Node.put`."""

@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.attached import attached, serving_node
 
+from meshnode import Where
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.transaction import Transaction
 from meshnode.home.config import Config
@@ -99,3 +101,35 @@ async def test_an_empty_transaction(node: LocalNode) -> None:
     receipt = (await write(node)).receipt
     assert (receipt.table, receipt.events, receipt.event_ids) == ("", 0, [])
     assert await events(node) == 0
+
+
+async def check_delete_where(node) -> None:
+    table = node.table("a")
+    await table.upsert(*({"id": str(n), "n": n} for n in range(5)))
+    async with node.transaction() as rows:
+        rows.delete(table, "0")
+        rows.delete_where(table, Where("n < 3"))
+        rows.delete_where(table, Where("n < 4"))
+        rows.upsert(table, {"id": "1", "n": 1})
+        with pytest.raises(UsageError, match="call it before them"):
+            rows.delete_where(table, {})
+    assert rows.receipt.events == 5
+
+    async def patch_a_deleted_row() -> None:
+        async with node.transaction() as rows:
+            rows.delete_where(table, {})
+            rows.patch(table, "4", n=0)
+
+    with pytest.raises(NotFoundError):
+        await patch_a_deleted_row()
+    assert [row["n"] async for row in table.rows()] == [1, 4]
+
+
+async def test_delete_where_combines_with_other_writes(node: LocalNode) -> None:
+    await check_delete_where(node)
+
+
+async def test_delete_where_in_the_transaction_of_an_attached_app(tmp_path: Path) -> None:
+    async with serving_node(tmp_path / "home"), attached(tmp_path, tmp_path / "home") as app:
+        await app.add_table("a", {"id": "TEXT"}, {"n": "INTEGER"})
+        await check_delete_where(app)
