@@ -26,7 +26,7 @@ BETWEEN_CLASSES = {
     "BlockingAttached": {"write"},
     "Table": {"deleting", "deleting_where", "patching", "row_type", "upserting"},
     "BlockingTable": {"deleting", "deleting_where", "patching", "upserting"},
-    "WritableTable": {"deleting", "patching", "upserting"},
+    "WritableTable": {"deleting", "deleting_where", "patching", "upserting"},
     "Transaction": {"end", "ended"},
     "Subscription": {"run"},
     "Home": None,  # accepted by `Node`, but its methods are internal
