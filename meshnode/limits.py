@@ -197,3 +197,8 @@ SSID_BYTES = 32  # one Wi-Fi name (IEEE 802.11)
 TOOL_S = 3.0  # timeout of a platform command; only discovery waits for it
 TOOL_BYTES = 256 * KIB  # its output; anyone in radio range can lengthen a list of networks
 WIFI_POLL_S = 10.0  # polling interval for the current Wi-Fi network while no address changes
+
+# Merge rules. Edits past one of these limits are a conflict.
+MERGE_CHARACTERS = 8 * MIB  # per version of a value
+MERGE_STEPS = 2_000_000  # lines and words visited in one text merge, which keeps it under a second
+MERGE_JSON_ITEMS = 100_000  # commas and opening brackets per version of a value

@@ -5,6 +5,7 @@ They describe their signer's tables only. A mesh's view of a table is derived fr
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
@@ -14,6 +15,16 @@ from meshnode.model.hlc import ZERO, Hlc
 STEP_BYTES: Final = 6
 MAX_STEPS: Final = 2048
 CHECKSUM_MASK: Final = 2**48 - 1
+
+
+class MergeRule(StrEnum):
+    """How a column merges concurrent edits."""
+
+    TEXT = "text"
+    SUM = "sum"
+    SET = "set"
+    JSON = "json"
+    LATEST = "latest"
 
 
 class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):

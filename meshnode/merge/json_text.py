@@ -1,0 +1,77 @@
+"""Three-way merges of JSON text: an array as a set, and an object by member."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from meshnode.limits import MERGE_JSON_ITEMS
+from meshnode.merge.differences import UnmergeableError
+
+_ABSENT: Final = object()
+_canonical: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+def merge_set(ancestor: str, edit: str, winner: str) -> str:
+    """Apply an edit's additions and removals to the winner, whose order is kept. Raises UnmergeableError."""
+    return _merge_parsed(_merge_elements, ancestor or "[]", edit, winner)
+
+
+def merge_json(ancestor: str, edit: str, winner: str) -> str:
+    """Apply an edit's changes of object members to the winner, recursively. Raises UnmergeableError."""
+    return _merge_parsed(_merge_members, ancestor or "{}", edit, winner)
+
+
+def _merge_parsed(merge: Callable[[Any, Any, Any], Any], ancestor: str, edit: str, winner: str) -> str:
+    try:
+        old, edited, winning = map(_parse_untrusted, (ancestor, edit, winner))
+        merged = merge(old, edited, winning)
+        return winner if merged == winning else edit if merged == edited else msgspec.json.encode(merged).decode()
+    except (ValueError, RecursionError) as error:
+        raise UnmergeableError from error
+
+
+def _merge_elements(old: Any, edited: Any, winning: Any) -> list[Any]:
+    if not all(isinstance(each, list) for each in (old, edited, winning)):
+        raise UnmergeableError
+    before, after = set(map(_canonical, old)), {_canonical(item): item for item in edited}
+    present = {_canonical(item): item for item in winning}
+    if (len(before), len(after), len(present)) != (len(old), len(edited), len(winning)):
+        raise UnmergeableError  # not a set: a change in the number of copies would be lost
+    kept = [item for name, item in present.items() if name in after or name not in before]
+    known = before.union(present)
+    return kept + [item for name, item in after.items() if name not in known]
+
+
+def _merge_members(old: Any, edited: Any, winning: Any) -> Any:
+    if isinstance(edited, dict) and isinstance(winning, dict) and (old is _ABSENT or isinstance(old, dict)):
+        sides = ({} if old is _ABSENT else old, edited, winning)
+        merged = {name: _merge_members(*[side.get(name, _ABSENT) for side in sides]) for name in winning | edited}
+        return {name: value for name, value in merged.items() if value is not _ABSENT}
+    if edited in (old, winning):
+        return winning
+    if winning == old:
+        return edited
+    raise UnmergeableError
+
+
+def _parse_untrusted(text: str) -> Any:
+    """Keep numbers as their text, so that none is rounded and 1 differs from true."""
+    if sum(map(text.count, ",[{")) > MERGE_JSON_ITEMS:
+        raise UnmergeableError
+    return json.loads(
+        text, parse_int=msgspec.Raw, parse_float=msgspec.Raw, parse_constant=_reject, object_pairs_hook=_object
+    )
+
+
+def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(unique := dict(members)) < len(members):
+        raise UnmergeableError
+    return unique
+
+
+def _reject(_constant: str) -> NoReturn:
+    raise UnmergeableError
