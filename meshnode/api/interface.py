@@ -188,6 +188,7 @@ class Operations:
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
     ) -> TableView:
         """Create a table and register it for replication. With an empty `key`, register an existing table.
 
@@ -197,7 +198,7 @@ class Operations:
         `warnings` name types such as STRING, which SQLite treats as numeric.
 
         `renamed` maps former column names to new ones. A column that still has a former name is renamed, and values
-        that other devices write under that name reach the column.
+        that other devices write under that name reach the column. `merge` sets merge rules, as in `alter_table`.
         """
 
     @operation("table_details", raises=(NotFoundError,), reads=True)
@@ -214,12 +215,16 @@ class Operations:
         *,
         add_columns: Mapping[str, str] | None = None,
         rename_columns: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
     ) -> TableView:
-        """Rename and then add columns, atomically. Repeating a change does nothing.
+        """Rename columns, add columns and then set merge rules, atomically. Repeating a change does nothing.
 
         `add_columns` maps names to SQLite types, and `rename_columns` maps old names to new ones. A renamed column
         keeps its values on every device. Raises RegistrationError for an adopted table, a key column, or a name that
         the table has or had.
+
+        `merge` maps columns to `text`, `sum`, `set`, `json`, `latest` or `none`, for every device. Other columns keep
+        their rules. It also works for an adopted table.
         """
 
     @operation("tables", raises=(NotFoundError, RegistrationError))

@@ -48,7 +48,7 @@ def _merge_elements(old: Any, edited: Any, winning: Any) -> list[Any]:
 
 def _merge_members(old: Any, edited: Any, winning: Any) -> Any:
     if isinstance(edited, dict) and isinstance(winning, dict) and (old is _ABSENT or isinstance(old, dict)):
-        sides = ({} if old is _ABSENT else old, edited, winning)
+        sides: tuple[Any, ...] = ({} if old is _ABSENT else old, edited, winning)
         merged = {name: _merge_members(*[side.get(name, _ABSENT) for side in sides]) for name in winning | edited}
         return {name: value for name, value in merged.items() if value is not _ABSENT}
     if edited in (old, winning):

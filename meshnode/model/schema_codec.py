@@ -17,6 +17,7 @@ from meshnode.model.event import is_reserved
 from meshnode.model.hlc import U64_MAX, Hlc
 from meshnode.model.schema_records import (
     CHECKSUM_MASK,
+    MAX_REVISION,
     MAX_STEPS,
     STEP_BYTES,
     ColumnDefinition,
@@ -41,6 +42,7 @@ _BODIES: Final[dict[str, type[SchemaBody]]] = {
 }
 _INT64: Final = range(-(2**63), 2**63)
 _LABEL_BYTES: Final = 1024
+_RULE_BYTES: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +145,8 @@ def _check_column(column: ColumnDefinition) -> None:
     _require(len(column.former_names) <= limits.FORMER_NAMES, f"at most {limits.FORMER_NAMES} former names are allowed")
     _check_names((column.name, *column.former_names))
     _require(is_type_name(column.type), "a column's type must be a plain SQLite type name")
+    _require(len(column.merge.encode()) <= _RULE_BYTES, f"a merge rule's name has at most {_RULE_BYTES} bytes")
+    _require(0 <= column.merge_revision <= MAX_REVISION, "a merge rule's revision must fit in 63 bits")
     for value in (column.default, column.filler):
         scalar = value in _INT64 if type(value) is int else not isinstance(value, list | dict)
         _require(scalar, "a default must be a column value")

@@ -14,6 +14,7 @@ from meshnode.model.hlc import ZERO, Hlc
 
 STEP_BYTES: Final = 6
 MAX_STEPS: Final = 2048
+MAX_REVISION: Final = 2**63 - 1
 CHECKSUM_MASK: Final = 2**48 - 1
 
 
@@ -28,7 +29,7 @@ class MergeRule(StrEnum):
 
 
 class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One column. Only the tables of adopted files have the fields after `former_names`."""
+    """One column. Only the tables of adopted files have the fields from `not_null` to `rewritten_by`."""
 
     name: str
     type: str = ""
@@ -37,6 +38,8 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     default: Any = None  # a column value, never an expression
     filler: Any = None  # the value that a migration gave to the existing rows when it added the column
     rewritten_by: tuple[bytes, ...] = ()  # the ids of the versions whose migrations rewrote its values
+    merge: str = ""  # a `MergeRule`; any other name, such as that of a later release, means none
+    merge_revision: int = 0  # the declaration with the highest revision, and then name, holds
 
 
 class ForeignKey(msgspec.Struct, frozen=True):

@@ -39,6 +39,7 @@ class BlockingTable(Generic[T]):
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
         indexes: Sequence[str | Sequence[str]] | None = None,
         search: str | Sequence[str] | None = None,
     ) -> Self:
@@ -49,6 +50,7 @@ class BlockingTable(Generic[T]):
                 own_numbers=own_numbers,
                 table_class=table_class,
                 renamed=renamed,
+                merge=merge,
                 indexes=indexes,
                 search=search,
             )

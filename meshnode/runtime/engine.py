@@ -16,7 +16,7 @@ from meshnode.engine.core.writer_state import LoadMembership
 from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
-from meshnode.engine.schema import registry, schema_changes
+from meshnode.engine.schema import merge_rules, registry, schema_changes
 from meshnode.engine.schema.alter import declare_renames
 from meshnode.engine.schema.claiming import claim
 from meshnode.engine.schema.existing_rows import adopt_rows
@@ -120,6 +120,7 @@ class Engine:
             declare_renames(context, tx, spec)
             claim(context, tx, spec)
             registered = registry.register(context, tx, spec, linked=linked)
+            merge_rules.declare(context, tx, spec.schema, spec.name, spec.merge)
             context.on_definitions(context, tx)
             return registered
 

@@ -65,7 +65,13 @@ def table_view(tx: Tx, entry: TableEntry, rows_counted: int = queries.ROWS_COUNT
             if not is_internal(each.name)
         ],
         columns=[
-            ColumnView(name=name, type=each.declared, not_null=each.not_null, former_names=list(each.former_names))
+            ColumnView(
+                name=name,
+                type=each.declared,
+                not_null=each.not_null,
+                former_names=list(each.former_names),
+                merge=str(table.merge_rules.get(name, "")),
+            )
             for name, each in without_internal(table.columns).items()
         ],
         rows=rows,

@@ -239,6 +239,7 @@ class ColumnView(View, frozen=True, kw_only=True):
     type: str = ""
     not_null: bool = False
     former_names: list[str] = []  # events under these names still set the column
+    merge: str = ""  # its merge rule, if it has one
 
 
 class TableView(View, frozen=True, kw_only=True):

@@ -170,6 +170,7 @@ class Attached(TableAccess):
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
     ) -> TableView:
         """Register a table on the node, creating it if needed, and wait until it appears in the copy."""
         name = self._own(table)
@@ -181,13 +182,18 @@ class Attached(TableAccess):
             own_numbers=own_numbers,
             table_class=table_class,
             renamed=renamed,
+            merge=merge,
         )
         return await self._copied(name, view)
 
-    async def alter_table(self, table: str, *, add_columns: Mapping[str, str]) -> TableView:
-        """Add columns to a table on the node, and wait until they appear in the copy."""
+    async def alter_table(
+        self, table: str, *, add_columns: Mapping[str, str], merge: Mapping[str, str] | None = None
+    ) -> TableView:
+        """Add columns or merge rules to a table on the node, and wait until the columns appear in the copy."""
         name = self._own(table)
-        view = await (await self._node()).alter_table(table_text(self.schema, name), add_columns=add_columns)
+        view = await (await self._node()).alter_table(
+            table_text(self.schema, name), add_columns=add_columns, merge=merge
+        )
         return await self._copied(name, view)
 
     async def _set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:

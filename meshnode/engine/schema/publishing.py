@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.schema_signing import sign_and_store
+from meshnode.engine.schema.merge_rules import with_rules
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import SchemaBody, TableDefinition
 from meshnode.store.log import schema_records
@@ -22,7 +23,7 @@ def publish(context: Context, tx: Tx, body: SchemaBody) -> bool:
     if not isinstance(body, TableDefinition):
         return sign_and_store(context, tx, body, "")
     entry = context.tables.entry(tx, body.schema, body.table)
-    body = replace(body, raw=entry.table_class is TableClass.RAW)
+    body = replace(with_rules(context, tx, entry, body), raw=entry.table_class is TableClass.RAW)
     latest = schema_records.definition_by(tx, context.site, body.schema, body.table)
     if latest is not None and _is_same(latest, replace(body, issued=latest.issued)):
         return False

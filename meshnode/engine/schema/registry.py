@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import NO_PEERS, set_class
-from meshnode.engine.schema import column_renames, schema_changes
+from meshnode.engine.schema import column_renames, merge_rules, schema_changes
 from meshnode.errors import RegistrationError
 from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.event import is_reserved
@@ -37,6 +37,7 @@ class TableSpec:
     own_numbers: bool = False  # the application chooses INTEGER PRIMARY KEY values itself
     table_class: TableClass | None = None  # None keeps the current class
     renamed: Mapping[str, str] = field(default_factory=dict)  # former column name to current one
+    merge: Mapping[str, str] = field(default_factory=dict)  # column name to merge rule
 
     @property
     def text(self) -> str:
@@ -68,6 +69,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
         set_class(context, tx, entry, table_class, linked=linked)
     if not was_registered:
         column_renames.learn_published(context, tx)
+        merge_rules.learn_published(context, tx)
     context.schema.definitions.clear()
     ready = context.destination(tx, entry)
     assert ready is not None
@@ -82,6 +84,7 @@ def refresh(context: Context, tx: Tx) -> None:
     """Recheck every replicated table, at startup and after a schema change (profile §5)."""
     column_renames.learn_published(context, tx)
     schema_changes.detect_schema_changes(context, tx)
+    merge_rules.learn_published(context, tx)
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
         if destination is not None:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
-from meshnode.engine.schema import column_renames
+from meshnode.engine.schema import column_renames, merge_rules
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.definitions.describe import definition_of
 from meshnode.features.definitions.follow import DefinitionFollower, Sources, read_sources
@@ -24,6 +24,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
     column_renames.learn_published(context, tx)
     if create:
         DefinitionFollower(context, tx, known, shared_file=shared_file).follow(sources)
+    merge_rules.learn_published(context, tx)
     if context.membership.retired(context.site) is None:
         ancestry_periods.announce(context, tx)
         _publish_tables(context, tx, sources, known)

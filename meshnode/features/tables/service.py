@@ -21,7 +21,7 @@ from meshnode.api.views.schema import RemovedTableView
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, classify
-from meshnode.engine.schema import alter, removal
+from meshnode.engine.schema import alter, merge_rules, removal
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.indexes import Indexes, set_indexes
@@ -62,10 +62,14 @@ class TableService:
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
     ) -> TableView:
         schema, name = parse_table(table)
         wanted = None if table_class is None else parse_class(table_class)
-        spec = TableSpec(schema, name, dict(key), dict(columns), own_numbers, wanted, latest_names(renamed or {}))
+        rules = merge_rules.parse_rules(merge)
+        spec = TableSpec(
+            schema, name, dict(key), dict(columns), own_numbers, wanted, latest_names(renamed or {}), rules
+        )
         linked = self._runtime.peers.linked
 
         def register(engine: Engine) -> bool:
@@ -77,6 +81,8 @@ class TableService:
         adopted = not key and await self._runtime.files.adopt_if_in_file(
             text, own_numbers=own_numbers, table_class=table_class
         )
+        if adopted and rules:
+            return await self.alter_table(text, merge=merge)
         if not adopted and await self._runtime.write(register):
             await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
         return await self._changed_table(text)
@@ -87,11 +93,13 @@ class TableService:
         *,
         add_columns: Mapping[str, str] | None = None,
         rename_columns: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
     ) -> TableView:
         schema, name = parse_table(table)
         added, renamed = dict(add_columns or {}), dict(rename_columns or {})
-        if not added and not renamed:
-            raise UsageError("nothing to change: give a column to add or to rename")
+        rules = merge_rules.parse_rules(merge)
+        if not (added or renamed or rules):
+            raise UsageError("nothing to change: give a column to add or to rename, or a merge rule")
 
         def change(context: Context, tx: Tx) -> None:
             entry = context.tables.named(tx, schema, name)
@@ -99,6 +107,9 @@ class TableService:
                 alter.rename_column(context, tx, entry, old, new)
             for column, declared in added.items():
                 alter.add_column(context, tx, entry, column, declared)
+            if rules:
+                merge_rules.declare(context, tx, schema, name, rules)
+                context.on_definitions(context, tx)
 
         await self._runtime.write(lambda engine: engine.context.transact(lambda tx: change(engine.context, tx)))
         return await self._changed_table(table_text(schema, name))

@@ -53,9 +53,12 @@ class Host(Protocol):
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
     ) -> TableView: ...
 
-    async def alter_table(self, table: str, *, add_columns: Mapping[str, str]) -> TableView: ...
+    async def alter_table(
+        self, table: str, *, add_columns: Mapping[str, str], merge: Mapping[str, str] | None = None
+    ) -> TableView: ...
 
     def change_pages(
         self, *, since: int | None, table: str | None, with_rows: bool
@@ -93,6 +96,7 @@ class Table(Generic[T]):
         own_numbers: bool = False,
         table_class: str | None = None,
         renamed: Mapping[str, str] | None = None,
+        merge: Mapping[str, str] | None = None,
         indexes: Sequence[str | Sequence[str]] | None = None,
         search: str | Sequence[str] | None = None,
     ) -> Self:
@@ -106,7 +110,8 @@ class Table(Generic[T]):
         incompatibly; the error names the field.
 
         `renamed` maps the former names of fields to their new ones. The values are kept, and versions of the
-        application that use a former name keep working.
+        application that use a former name keep working. `merge` maps fields to their merge rules, as in
+        `Node.alter_table`.
 
         `indexes` lists the fields, or tuples of fields, to index on this device. `search` lists the fields of a
         full-text index, which queries read as the FTS5 table `NAME_search`. Each replaces its earlier declaration.
@@ -128,15 +133,15 @@ class Table(Generic[T]):
             self._host.add_table, self.name, own_numbers=own_numbers, table_class=table_class, renamed=renamed
         )
         try:
-            await add(keys, declared)
+            await add(keys, declared, merge=merge)
         except RegistrationError:
             found = await self._host.storage.read(self._definition)
             if found is None:
                 raise
             missing = missing_columns(self.row_type, names, found, renamed or {})
             await add({column.name: column.declared for column in found.key if column.name in keys}, {})
-            if missing:
-                await self._host.alter_table(self.name, add_columns=missing)
+            if missing or merge:
+                await self._host.alter_table(self.name, add_columns=missing, merge=merge)
         await self._host._set_indexes((self.schema, self.plain_name), wanted)
         return self
 

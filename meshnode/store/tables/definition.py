@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from meshnode.model.event import Cell, Event, KeyValue
 from meshnode.model.origin_keys import ORIGIN, is_forged
+from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables.affinity import Affinity, key_survives, strict_accepts
 from meshnode.store.tables.renames import with_current_names
 
@@ -46,6 +47,7 @@ class ReplicatedTable:
     shows_defaults: tuple[str, ...] = ()
     has_token: bool = False  # the key is an id and a birth token (profile §5.10)
     aliases: dict[str, str] = field(default_factory=dict)  # the columns that other names in events stand for
+    merge_rules: dict[str, MergeRule] = field(default_factory=dict)  # of the columns that have one
 
     @property
     def has_origin(self) -> bool:

@@ -12,7 +12,7 @@ from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import renames, shapes
+from meshnode.store.tables import declared_rules, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 
@@ -44,6 +44,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
     aliases = renames.aliases(renamed, {row[0] for row in described})
     if aliases:
         others = [replace(each, former_names=renames.former_names(renamed, each.name, aliases)) for each in others]
+    rules = declared_rules.in_effect(tx, entry.no, aliases)
     return ReplicatedTable(
         no=entry.no or 0,
         text=entry.text,
@@ -57,6 +58,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         key_names=frozenset(column.name for column in key),
         shows_defaults=tuple(column.name for column in others if column.shows_default),
         aliases=aliases,
+        merge_rules={column.name: rules[column.name] for column in others if column.name in rules},
     )
 
 

@@ -32,7 +32,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     classing = on_table("class", "Change a table's class. The change applies immediately.")
     classing.add_argument("table_class", metavar="CLASS", help="shared, raw or private")
     on_table("show", "Show a table's definition, and how other devices' definitions differ.")
-    _configure_alter(on_table("alter", "Add or rename columns. A renamed column keeps its values on every device."))
+    _configure_alter(on_table("alter", "Add or rename columns, or set their merge rules, on every device."))
     on_table("remove", "Stop syncing a table on this device. Its rows are kept, and `table add` brings it back.")
     for each in actions.choices.values():
         add_global_options(each)
@@ -64,6 +64,7 @@ def _configure_add(add: argparse.ArgumentParser) -> None:
         metavar="CLASS",
         help="shared (the default), raw or private",
     )
+    _add_merge_option(add)
 
 
 def _configure_alter(alter: argparse.ArgumentParser) -> None:
@@ -76,6 +77,17 @@ def _configure_alter(alter: argparse.ArgumentParser) -> None:
     )
     alter.add_argument(
         "--rename-column", action="append", default=[], metavar="OLD=NEW", help="rename a non-key column (repeatable)"
+    )
+    _add_merge_option(alter)
+
+
+def _add_merge_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--merge",
+        action="append",
+        default=[],
+        metavar="COLUMN=RULE",
+        help="a column's merge rule: text, sum, set, json, latest or none (repeatable)",
     )
 
 
@@ -101,7 +113,7 @@ def _classify(options: argparse.Namespace) -> None:
 
 
 def _add(options: argparse.Namespace) -> None:
-    key, columns = _typed(options.key), _typed(options.column)
+    key, columns, rules = _typed(options.key), _typed(options.column), _rules(options.merge)
     if columns and not key:
         raise UsageError("--column requires --key COLUMN:TYPE; omit both to add an existing table")
     for name in key.keys() & columns.keys():
@@ -110,7 +122,7 @@ def _add(options: argparse.Namespace) -> None:
         options,
         "table add",
         lambda node: node.add_table(
-            options.table, key, columns, own_numbers=options.own_numbers, table_class=options.table_class
+            options.table, key, columns, own_numbers=options.own_numbers, table_class=options.table_class, merge=rules
         ),
     )
     print_one(_shown(table), options.output)
@@ -118,11 +130,16 @@ def _add(options: argparse.Namespace) -> None:
 
 
 def _alter(options: argparse.Namespace) -> None:
-    added, renamed = _typed(options.add_column), _renames(options.rename_column)
-    if not added and not renamed:
-        raise UsageError("nothing to change: use --add-column COLUMN:TYPE or --rename-column OLD=NEW")
+    added, rules = _typed(options.add_column), _rules(options.merge)
+    renamed = _pairs(options.rename_column, "rename", "OLD=NEW, such as title=heading")
+    if not (added or renamed or rules):
+        raise UsageError(
+            "nothing to change: use --add-column COLUMN:TYPE, --rename-column OLD=NEW or --merge COLUMN=RULE"
+        )
     table = connect.write(
-        options, "table alter", lambda node: node.alter_table(options.table, add_columns=added, rename_columns=renamed)
+        options,
+        "table alter",
+        lambda node: node.alter_table(options.table, add_columns=added, rename_columns=renamed, merge=rules),
     )
     print_one(_shown(table), options.output)
     print_warnings(table.warnings)
@@ -162,23 +179,29 @@ def _print_definition(details: TableDetails) -> None:
                 "type": column.type,
                 "key": "yes" if column in table.key else "",
                 "former names": ", ".join(column.former_names),
+                **({"merge": column.merge} if any(each.merge for each in table.columns) else {}),
             }
             for column in (*table.key, *table.columns)
         ]
     )
 
 
-def _renames(texts: list[str]) -> dict[str, str]:
-    """Parse `OLD=NEW` arguments."""
-    renames: dict[str, str] = {}
+def _rules(texts: list[str]) -> dict[str, str] | None:
+    """Parse `--merge`. None keeps the request valid for a running node of an earlier release."""
+    return _pairs(texts, "merge rule", "COLUMN=RULE, such as body=text") or None
+
+
+def _pairs(texts: list[str], what: str, form: str) -> dict[str, str]:
+    """Parse `COLUMN=VALUE` arguments."""
+    pairs: dict[str, str] = {}
     for text in texts:
-        old, _, new = text.partition("=")
-        if not old or not new:
-            raise UsageError(f"invalid rename {text!r}: use OLD=NEW, such as title=heading")
-        if old in renames:
-            raise UsageError(f"the column {old!r} is given twice")
-        renames[old] = new
-    return renames
+        column, _, value = text.partition("=")
+        if not column or not value:
+            raise UsageError(f"invalid {what} {text!r}: use {form}")
+        if column in pairs:
+            raise UsageError(f"the column {column!r} is given twice")
+        pairs[column] = value
+    return pairs
 
 
 def _typed(texts: list[str]) -> dict[str, str]:
@@ -195,6 +218,7 @@ def _typed(texts: list[str]) -> dict[str, str]:
 
 
 def _shown(table: TableView) -> dict[str, object]:
+    rules = {column.name: column.merge for column in table.columns if column.merge}
     return {
         "table": table.table,
         "class": table.table_class,
@@ -202,5 +226,6 @@ def _shown(table: TableView) -> dict[str, object]:
         "columns": {column.name: column.type for column in table.columns},
         "rows": f"{table.rows}+" if table.rows_more else table.rows,
         "withheld": table.withheld,
+        **({"merge": rules} if rules else {}),
         **({"unusable": table.unusable} if table.unusable else {}),
     }

@@ -1,0 +1,134 @@
+"""Declare the merge rules of columns, and agree on them with the other members (profile §21.1).
+
+The rules in effect are `ReplicatedTable.merge_rules`. Each member repeats them in its own definition, so that they
+outlive the device that declared them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_writes import require_table
+from meshnode.engine.core.context import Context
+from meshnode.errors import CorruptStateError, NotFoundError, RegistrationError, UsageError
+from meshnode.model.formatting import quoted
+from meshnode.model.record import READER
+from meshnode.model.schema_records import MAX_REVISION, MergeRule, TableDefinition
+from meshnode.model.tokens import is_internal
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import declared_rules, origins
+from meshnode.store.tables.affinity import Affinity
+from meshnode.store.tables.declared_rules import UNDECLARED, Declaration
+from meshnode.store.tables.definition import ReplicatedTable
+
+_NONE: Final = "none"
+_UNFIT: Final[Mapping[str, tuple[Affinity, ...]]] = {
+    MergeRule.SUM: (Affinity.TEXT,),
+    **dict.fromkeys((MergeRule.TEXT, MergeRule.SET, MergeRule.JSON), (Affinity.INTEGER, Affinity.REAL)),
+}
+
+
+def parse_rules(merge: Mapping[str, str] | None) -> dict[str, str]:
+    """Check a `merge` argument, and return it with an empty name for `none`. Raises UsageError."""
+    if merge is None:
+        return {}
+    if not isinstance(merge, Mapping):
+        raise UsageError('`merge` must map columns to rules, as in {"body": "text"}')
+    for rule in merge.values():
+        if rule not in (*MergeRule, _NONE):
+            raise UsageError(f"unknown merge rule {quoted(str(rule))}: use {', '.join(MergeRule)} or {_NONE}")
+    return {name: "" if rule == _NONE else str(rule) for name, rule in merge.items()}
+
+
+def declare(context: Context, tx: Tx, schema: str, name: str, rules: Mapping[str, str]) -> None:
+    """Set the rules of some columns. Raises NotFoundError for an unknown column, or RegistrationError.
+
+    A reader's declarations have no effect, so that it can run the same application as the other members.
+    """
+    if not rules:
+        return
+    learn_published(context, tx)
+    entry, table = require_table(context, tx, schema, name)
+    known, changed = declared_rules.read(tx, table.no, table.aliases), {}
+    for given, rule in rules.items():
+        column = table.current_name(given)
+        _check_fit(table, column, rule)
+        if (before := known.get(column, UNDECLARED)).rule != rule:
+            changed[column] = Declaration(min(before.revision + 1, MAX_REVISION), rule)
+    if changed and _may_declare(context, context.site):
+        if _is_copy(context, tx, entry, table):
+            raise RegistrationError(
+                f"table {table.text!r} belongs to an adopted file: set its merge rules on a device that has the file"
+            )
+        _store(context, tx, table, known | changed)
+
+
+def learn_published(context: Context, tx: Tx) -> None:
+    """Store the members' declarations that beat the known ones."""
+    with suppress(CorruptStateError):  # reported where the renames are learned
+        for site, definition in schema_records.definitions(tx):
+            if any(column.merge_revision for column in definition.columns) and _may_declare(context, site):
+                _learn(context, tx, definition)
+
+
+def with_rules(context: Context, tx: Tx, entry: TableEntry, definition: TableDefinition) -> TableDefinition:
+    """Return this site's definition of a table with the known declarations."""
+    table = context.destination(tx, entry)
+    if table is None or not (known := declared_rules.read(tx, table.no, table.aliases)):
+        return definition
+    columns = []
+    for column in definition.columns:
+        revision, rule = known.get(table.current_name(column.name), UNDECLARED)
+        columns.append(replace(column, merge=rule, merge_revision=revision))
+    return replace(definition, columns=tuple(columns))
+
+
+def _learn(context: Context, tx: Tx, definition: TableDefinition) -> None:
+    table = context.destination(tx, context.tables.entry(tx, definition.schema, definition.table))
+    if table is None:
+        return
+    known, newer = declared_rules.read(tx, table.no, table.aliases), dict[str, Declaration]()
+    for column in definition.columns:
+        name, found = table.current_name(column.name), Declaration(column.merge_revision, column.merge)
+        is_valid = found.revision and name in table.columns and not is_internal(name)
+        if is_valid and found > newer.get(name, known.get(name, UNDECLARED)):
+            newer[name] = found
+    if newer:
+        _store(context, tx, table, known | newer)
+
+
+def _store(context: Context, tx: Tx, table: ReplicatedTable, declarations: Mapping[str, Declaration]) -> None:
+    declared_rules.write(tx, table.no, declarations)
+    context.schema.definitions.pop(table.no, None)
+
+
+def _may_declare(context: Context, site: bytes) -> bool:
+    member = context.membership.by_site.get(site)
+    return member is not None and member.cutoff is None and member.role != READER
+
+
+def _is_copy(context: Context, tx: Tx, entry: TableEntry, table: ReplicatedTable) -> bool:
+    """Return whether the table only mirrors other devices' files, so that this device publishes no definition."""
+    if table.no in context.adopted:
+        return False
+    is_automatic = origins.read(tx).get(table.no, origins.Origin()).automatic
+    sources = schema_records.definitions_of(tx, entry.schema, entry.name)
+    return table.has_token or (is_automatic and all(each.file or each.removed for each in sources))
+
+
+def _check_fit(table: ReplicatedTable, name: str, rule: str) -> None:
+    if name in table.key_names:
+        raise RegistrationError(f"column {quoted(name)} is part of the key of {table.text!r}, which cannot merge")
+    if name not in table.columns or is_internal(name):
+        raise NotFoundError(f"table {table.text!r} has no column {quoted(name)} to give a merge rule")
+    if (affinity := table.columns[name].affinity) in _UNFIT.get(rule, ()):
+        needed = "numbers" if rule == MergeRule.SUM else "text"
+        raise RegistrationError(
+            f"the merge rule {rule!r} needs {needed}, but column {quoted(name)} of {table.text!r} is {affinity.value}"
+        )
