@@ -69,6 +69,15 @@ def declare(context: Context, tx: Tx, schema: str, name: str, rules: Mapping[str
         _store(context, tx, table, known | changed)
 
 
+def inherit(context: Context, tx: Tx, table_no: int, formers: Mapping[str, str]) -> None:
+    """Give columns the rules of their former names. A rename in an adopted file adds a column to the store."""
+    table = context.destination(tx, context.tables.numbered(tx, table_no))
+    if table is not None and formers:
+        known = declared_rules.read(tx, table_no, table.aliases)
+        if inherited := {name: known[old] for name, old in formers.items() if old in known and name not in known}:
+            _store(context, tx, table, known | inherited)
+
+
 def learn_published(context: Context, tx: Tx) -> None:
     """Store the members' declarations that beat the known ones."""
     with suppress(CorruptStateError):  # reported where the renames are learned

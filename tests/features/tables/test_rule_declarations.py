@@ -60,6 +60,8 @@ async def test_an_adopted_table_keeps_its_rule_through_a_migration(tmp_path):
         execute(file, "ALTER TABLE notes ADD COLUMN views INTEGER")
         await desk.alter_table("notes", merge={"views": "sum"})
         assert await agreed(mesh) == {"body": "text", "views": "sum"}
+        execute(file, "ALTER TABLE notes RENAME COLUMN body TO content")
+        assert (await agreed(mesh))["content"] == "text"
 
 
 async def test_an_invalid_rule_creates_no_table(tmp_path):

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.schema import merge_rules
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption.migrations import columns
 from meshnode.features.adoption.migrations.versions import version_of
@@ -36,6 +37,7 @@ def announce_tables(workspace: Workspace, options: FileOptions) -> None:
         if no not in workspace.tables:
             announce_removal(workspace.context, workspace.tx, no)
         elif binding.name not in options.created:
+            merge_rules.inherit(workspace.context, workspace.tx, no, binding.renamed)
             definition = _definition(workspace.file_no, workspace.tables[no], binding, options.references)
             publish(workspace.context, workspace.tx, definition)
         else:  # a table of `table add`, which the file only shows
