@@ -12,8 +12,8 @@ from support.records import site_key, vouch
 
 from meshnode import limits
 from meshnode.codec import cbor, cose
+from meshnode.engine.core import schema_signing
 from meshnode.engine.delivery import inbox
-from meshnode.engine.members import schema_signing
 from meshnode.engine.members.membership import RecordsOutcome, add_records, all_records
 from meshnode.engine.schema.publishing import publish
 from meshnode.model.hlc import Hlc

@@ -78,7 +78,7 @@ async def test_a_private_table_stays_unknown_until_it_is_shared(a: Node, tmp_pat
     await a.add_table("diary", KEY, {}, table_class="private")
     async with joined(a, tmp_path / "b") as b:
         await a.wait_synced(timeout_s=PATIENCE_S)
-        assert sql(b.home.path, "SELECT DISTINCT name FROM meshnode_schema_records") == [(TABLE,)]
+        assert sql(b.home.path, "SELECT DISTINCT name FROM meshnode_schema_records WHERE name NOT NULL") == [(TABLE,)]
         await a.classify("diary", "shared")
         await b.until("SELECT 1 FROM sqlite_master WHERE name = 'diary'", timeout_s=PATIENCE_S)
 
@@ -106,7 +106,7 @@ async def test_a_rebuild_drops_only_the_damaged_definition(a: Node) -> None:
     await a.add_table("other", KEY, {})
     await a.close()
     home = a.home.path
-    intact = sql(home, "SELECT record FROM meshnode_schema_records WHERE name = 'other'")
+    intact = sql(home, "SELECT record FROM meshnode_schema_records WHERE name IS NOT 'notes'")
     sql(home, "UPDATE meshnode_schema_records SET record = x'00' WHERE name = 'notes'")
     async with Node(home, config=loopback()) as node:
         await node.import_rows(TABLE, [note(2)])
@@ -115,4 +115,4 @@ async def test_a_rebuild_drops_only_the_damaged_definition(a: Node) -> None:
     assert sql(home, "SELECT record FROM meshnode_schema_records") == intact
     async with Node(home, config=loopback()) as node:
         assert not (await node.check()).differences
-    assert sql(home, "SELECT name FROM meshnode_schema_records ORDER BY 1") == [(TABLE,), ("other",)]
+    assert sql(home, "SELECT name FROM meshnode_schema_records ORDER BY 1") == [(None,), (TABLE,), ("other",)]

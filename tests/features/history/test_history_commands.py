@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 from support.attached import attached, serving_node
 from support.nodes import loopback
+from support.older_formats import BACK_TO_FORMAT_11
 from support.verbs import call, done
 
 from meshnode import Node, UsageError
@@ -66,6 +67,7 @@ def test_format_8_is_indexed_and_its_dropped_history_is_not_trusted(home, clock,
         done(home, "compact")
     with closing(sqlite3.connect(Home(home).database_path)) as db:
         db.create_function("unpack", 1, unpack)
+        db.executescript(";".join(BACK_TO_FORMAT_11))
         db.executescript(
             "UPDATE meshnode_log SET event = unpack(event); DELETE FROM meshnode_changes;"
             "DROP INDEX meshnode_changes_position; ALTER TABLE meshnode_changes DROP COLUMN position;"

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.engines import PLAIN, Bench
+from support.older_formats import BACK_TO_FORMAT_11
 
 from meshnode.errors import StoreError
 from meshnode.store.log import changes, event_log
@@ -82,6 +83,8 @@ def test_format_10_keeps_its_events_and_changes_beside_packed_ones(tmp_path: Pat
     before = bench.changes()
     bench.engine.context.transact(changes.inline_all)
     bench.sql("UPDATE meshnode_log SET event = ?", old.data)
+    for statement in BACK_TO_FORMAT_11:
+        bench.sql(statement)
     bench.sql("DROP INDEX meshnode_changes_position")
     bench.sql("ALTER TABLE meshnode_changes DROP COLUMN position")
     bench.sql("UPDATE meshnode_meta SET value = 10 WHERE name = 'format'")
