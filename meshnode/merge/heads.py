@@ -26,10 +26,10 @@ from enum import Enum, auto
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from meshnode.model.ancestry import NOTHING, Claims, Ranges, reading_of
+from meshnode.model.ancestry import NOTHING, Claim, Claims, Ranges, reading_of
 from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Cell
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import CLOCK_BYTES, Rank, hlc_of_rank
 
 KEY_ONLY: Final = ""
 """The column of an upsert that has no other, so that it can conflict with a delete."""
@@ -58,9 +58,32 @@ class Write:
     def site(self) -> bytes:
         return self.rank[SITE_OF_RANK]
 
+    def claim(self, column: str | None) -> Claim | None:
+        return None if self.claims is None else self.claims.get(column, self.claims[None])
+
+    def is_mergeable(self, column: str) -> bool:
+        """Return whether this is an edit or a write-back under a merge rule (`merge/edits.py`)."""
+        return (claim := self.claim(column)) is not None and claim.parents is not None
+
+    def latest_edits(self, column: str) -> tuple[bytes, ...]:
+        """Return the clocks of the latest edits in a write-back, and for any other write its own."""
+        claim = self.claim(column)
+        return claim.parents if claim and claim.is_write_back and claim.parents else (self.rank[:CLOCK_BYTES],)
+
+    def adds_nothing_to(self, other: Write, column: str) -> bool:
+        """Return whether nothing is lost if a concurrent write is shown instead of this one."""
+        if column not in self.cells:
+            return True
+        if not self.is_mergeable(column):
+            return self.agrees_with(other, column)
+        included = other.included(column)
+        if all(each in included for each in self.latest_edits(column)):
+            return True
+        return not other.is_mergeable(column) and self.agrees_with(other, column)  # two equal increments both count
+
     def included(self, column: str | None) -> Ranges:
         """Return this write and all that it includes in a column."""
-        return NOTHING if self.claims is None else self.claims.get(column, self.claims[None]).of(self.rank)
+        return NOTHING if (claim := self.claim(column)) is None else claim.of(self.rank)
 
     def agrees_with(self, other: Write, column: str) -> bool:
         """Return whether both are known to give a column the same value."""
@@ -140,6 +163,15 @@ class RowHeads:
                 against_delete.setdefault(winner, []).append(column)
         return found + [Clash(None, heads, self._rival_delete(heads)) for heads in _by_author(against_delete)]
 
+    def revived_by_write_backs(self) -> list[str]:
+        """Return a deleted row's cells if it exists only because edits from before the delete were merged after it."""
+        if not self._deletes:
+            return []
+        tombstone = self._deletes[0].rank
+        later = (each for each in self.writes if each.rank > tombstone and each.kind is Kind.UPSERT)
+        edits = [(column, max(each.latest_edits(column))) for each in later for column in each.cells]
+        return [column for column, _ in edits] if all(clock < tombstone for _, clock in edits) else []
+
     def needed(self, clashes: Iterable[Clash]) -> set[Rank]:
         """Return the events from which the same heads and conflicts follow, whatever arrives later."""
         writes = [each for column in (None, *self.columns) for each in (*self.heads(column), self.winner(column))]
@@ -152,7 +184,7 @@ class RowHeads:
         losers: list[Write] = []
         for head in reversed(self.heads(column)):
             is_candidate = head is not winner and head.claims is not None and column in head.cells
-            if is_candidate and not any(each and head.agrees_with(each, column) for each in (winner, *losers)):
+            if is_candidate and not any(each and head.adds_nothing_to(each, column) for each in (winner, *losers)):
                 losers.append(head)
         return losers
 

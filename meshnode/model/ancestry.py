@@ -12,14 +12,14 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from meshnode.codec import cbor
 from meshnode.errors import CodecError
 from meshnode.limits import ANCESTRY_BYTES, ANCESTRY_RANGES
-from meshnode.model.hlc import U64_MAX, Hlc, Rank
+from meshnode.model.hlc import CLOCK_BYTES, U64_MAX, Hlc, Rank
 from meshnode.model.schema_records import Published, VersionChange
 
 NODE_FILE: Final = -1
@@ -29,7 +29,19 @@ Reading: TypeAlias = int
 """An HLC reading as one number."""
 
 _AUTHOR_BYTES: Final = 8  # of the site id; a forged collision could do no more than resolving a conflict can
-_Group: TypeAlias = tuple[list[str] | None, Hlc, list[tuple[bytes, list[Hlc]]]]
+
+PREVIOUS_WRITE: Final = bytes(CLOCK_BYTES)
+"""Stands for a parent in the same transaction, which has no clock yet."""
+
+
+class _Group(msgspec.Struct, array_like=True):
+    """A claim as the cell has it. Further items are ignored, so that later releases can add some."""
+
+    columns: list[str] | None
+    own_after: Hlc
+    others: list[tuple[bytes, list[Hlc]]]
+    parents: tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...] | None = None
+    is_write_back: bool = False
 
 
 def reading(hlc: Hlc) -> Reading:
@@ -73,6 +85,16 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
                 bounds[author] = (*each[:end], last) if end % 2 else each[:end]
         return Ranges(bounds)
 
+    def last_of(self, site: bytes) -> Reading:
+        """Return the reading of a site's latest write in the set, or 0."""
+        return max(self.bounds.get(site[:_AUTHOR_BYTES], ()), default=0)
+
+    def start_of_range(self, site: bytes, at: Reading) -> Reading:
+        """Return the lower bound of the site's range that has a reading, or that reading if none has."""
+        bounds = self.bounds.get(site[:_AUTHOR_BYTES], ())
+        end = bisect_left(bounds, at)
+        return bounds[end - 1] if end % 2 else at
+
     def newest(self, count: int) -> Ranges:
         """Return the set with at most this many ranges of each author."""
         return Ranges({author: each[-2 * count :] for author, each in self.bounds.items() if count})
@@ -96,6 +118,8 @@ class Claim(NamedTuple):
 
     own_after: Reading
     others: Ranges = NOTHING
+    parents: tuple[bytes, ...] | None = None  # under a merge rule, the clock of the edited write, if the cell had one
+    is_write_back: bool = False  # the value was merged, and `parents` are the latest edits in it
 
     def of(self, rank: Rank) -> Ranges:
         """Return the event with this rank and all that it includes. It cannot include what is dated after it."""
@@ -103,7 +127,7 @@ class Claim(NamedTuple):
         return self.others.until(reading_of(rank)) | own if self.others.bounds else own
 
     def is_default(self, period_start: Reading) -> bool:
-        return self.own_after == period_start and not self.others.bounds
+        return self == Claim(period_start)
 
 
 Claims: TypeAlias = Mapping[str | None, Claim]
@@ -119,10 +143,11 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
         groups: dict[object, list[Any]] = {}
         for column, claim in claims.items():
             others = tuple(sorted(claim.others.newest(count).bounds.items()))
-            key = (column is None, claim.own_after, others)
+            key = (column is None, claim.own_after, others, claim.parents, claim.is_write_back)
             if key not in groups:
                 ranges = [[author, list(map(_pair, bounds))] for author, bounds in others]
                 groups[key] = [None if column is None else [], _pair(claim.own_after), ranges]
+                groups[key] += [] if claim.parents is None else [list(claim.parents), claim.is_write_back]
             if column is not None:
                 groups[key][0].append(column)
         cell = bytes([is_annotation]) + cbor.encode(list(groups.values()))
@@ -142,9 +167,10 @@ def decode_untrusted(cell: bytes) -> Claims:
     claims = dict(_NO_CLAIMS)
     try:
         groups = msgspec.convert(cbor.load_untrusted(cell[1:]), list[_Group], builtin_types=(bytes,))
-        for columns, own_after, authors in groups:
-            others = Ranges({author: _checked_bounds(author, bounds) for author, bounds in authors})
-            claims.update(dict.fromkeys([None] if columns is None else columns, Claim(_checked(own_after), others)))
+        for each in groups:
+            others = Ranges({author: _checked_bounds(author, bounds) for author, bounds in each.others})
+            claim = Claim(_checked(each.own_after), others, each.parents, each.is_write_back and bool(each.parents))
+            claims.update(dict.fromkeys([None] if each.columns is None else each.columns, claim))
     except (CodecError, msgspec.ValidationError):
         return _NO_CLAIMS
     return claims

@@ -42,7 +42,7 @@ class Status(StrEnum):
     ACKNOWLEDGED = "acknowledged"  # the user has seen it and left the value unchanged
     RESOLVED = "resolved"  # superseded by a write whose author had seen both sides
     WITHDRAWN = "withdrawn"  # the writes were not concurrent, or one of them was revoked
-    AGREED = "agreed"  # both wrote the same value; hidden, but kept to classify later writes
+    AGREED = "agreed"  # hidden: both wrote the same value, or a merge rule has yet to be tried
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from typing import Any, BinaryIO
 from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
 from meshnode.api.views.common import Receipt, WaitResult
+from meshnode.engine.core import ancestry_periods
 from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.joining.home_files import finish_merge
@@ -124,10 +125,13 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
         node = LocalNode(home, storage)
         if writing:
             await maintenance.finish_erasure(storage)
+            await storage.transact(ancestry_periods.announce)
             if await storage.read(adopted_files.read_all):
                 await node._services.adoption.start()
             node._services.definitions.attach()
         yield node
+        if writing and storage.engine.context.pending.merges:
+            await node._runtime.finish_merges()
         await node._runtime.files.flush(math.inf)  # show what the command received
     finally:
         await storage.close()

@@ -17,6 +17,7 @@ import msgspec
 
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
+from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CloseCode, ClosedError, UsageError
 from meshnode.features.backup.backup import backup
@@ -275,6 +276,7 @@ class Node(LocalNode):
         name = self._mesh.settings.name
         await self.storage.transact(lambda context, tx: store_own_name(tx, context.membership, name))
         self._runtime.started_ms = wall_ms()
+        await self.storage.transact(ancestry_periods.announce)  # before the files' writes are signed
         await self._services.adoption.start()
         self._services.definitions.attach()
         await self._services.definitions.update()
@@ -293,6 +295,7 @@ class Node(LocalNode):
             "meshnode-history": limit_history(storage, self._mesh),
             "meshnode-files": self._services.adoption.follow(),
             "meshnode-definitions": self._services.definitions.follow(),
+            "meshnode-merges": self._services.write_backs.follow(),
             "meshnode-settings": self.watch_settings(),
         }
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]

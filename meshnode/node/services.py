@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from meshnode.features.clock.service import ClockService
     from meshnode.features.conflicts.conflict_queries import ConflictQueries
     from meshnode.features.conflicts.service import ConflictService
+    from meshnode.features.conflicts.write_backs import WriteBacks
     from meshnode.features.definitions.service import DefinitionService
     from meshnode.features.doctor.service import DoctorService
     from meshnode.features.history.queries import HistoryQueries
@@ -56,6 +57,7 @@ class Services:
         self._paused = paused
         self._runtime = runtime
         self._node = node
+        runtime.finish_merges = lambda: self.write_backs.finish()
         self.mesh = Mesh(runtime)
         self.transactions = TransactionScope()
         self.change_feed = ChangeFeed(lambda: runtime.storage, lambda: runtime.closed, runtime.poll_s)
@@ -168,6 +170,12 @@ class Services:
         from meshnode.features.conflicts.service import ConflictService
 
         return ConflictService(self._runtime, self.adoption)
+
+    @cached_property
+    def write_backs(self) -> WriteBacks:
+        from meshnode.features.conflicts.write_backs import WriteBacks
+
+        return WriteBacks(self._runtime)
 
     @cached_property
     def history_queries(self) -> HistoryQueries:

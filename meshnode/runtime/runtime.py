@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -37,6 +37,7 @@ class Runtime:
         self.opened_storage = storage
         self.peers: Peers = Offline()
         self.files: Files = NoFiles()
+        self.finish_merges: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         self.running = running  # False when a command opens the home of a stopped node
         self.started_ms = 0
         self.poll_s = None if running else POLL_S
@@ -112,6 +113,8 @@ class Runtime:
             )
         # If the job runs next, notify peers first, so that their frames are staged in the same transaction.
         is_next = joinable and self.storage.is_free
+        pending = self.storage.engine.context.pending
+        stale_edits = pending.stale_edits
         written = self.storage.submit(job, joinable=joinable)
         if is_next:
             self.peers.log_grew()
@@ -119,6 +122,8 @@ class Runtime:
             written.add_done_callback(self._on_written)
         result = await (written if is_next else shielded(written))  # a cancelled caller's write must still be sent
         await asyncio.sleep(0)  # let sessions take the staged frames before the caller continues
+        if pending.stale_edits != stale_edits:  # the caller must not read its edit back without the one that it missed
+            await self.finish_merges()
         await flush()
         return result
 

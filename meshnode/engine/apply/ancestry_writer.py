@@ -10,20 +10,22 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.derivation import id_of
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import PAYLOAD_COLUMNS
+from meshnode.merge.edits import latest_edits
 from meshnode.merge.heads import Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
-from meshnode.model.ancestry import NOTHING, Claim, Claims, Ranges, Reading, reading_of
-from meshnode.model.conflict import SITE_OF_RANK, Status, same_value
+from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, Claim, Claims, Ranges, Reading, reading_of
+from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import encode_key
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import CLOCK_BYTES, Rank
+from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import lost_name
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
@@ -95,7 +97,7 @@ class AncestryWriter:
         return {
             key: _Row(entry, table, key, state, entries.get(key, set()))
             for key, state in states.items()
-            if key in entries or key in with_view or not ranks[key] <= own
+            if key in entries or key in with_view or table.merge_rules or not ranks[key] <= own
         }
 
     def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
@@ -114,9 +116,7 @@ class AncestryWriter:
         claims = self._claims(row, change, view, written)
         for column in claims:
             if (before := earlier.claims.get(column, earlier.claims.get(None))) is not None:
-                claims[column] = Claim(
-                    min(before.own_after, claims[column].own_after), before.others | claims[column].others
-                )
+                claims[column] = _following(before, claims[column], is_insert=earlier.is_deleted)
         self._unmerged[row.table.no, row.key] = _Unmerged({**earlier.claims, **claims}, columns is None)
         is_default = all(each.is_default(self._start) for each in claims.values()) and not change.lost
         if is_default and (columns is None or (not is_annotation and claims.keys() <= written.keys())):
@@ -138,7 +138,18 @@ class AncestryWriter:
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
             seen.setdefault(column, []).extend(_seen(heads, column, view))
-        return {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
+            # No conflict is listed in these columns, so nothing else would ever include their losers.
+            is_unknown = column not in row.table.columns and view.sees_conflicts
+            if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
+                seen[column] += heads.heads(column)
+        claims = {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
+        for name in row.table.merged_columns.intersection(change.columns or ()):
+            if view.merges:
+                values = [each for each in seen[name] if name in each.cells]
+                claims[name] = claims[name]._replace(parents=latest_edits(values, name), is_write_back=True)
+            elif row.state.exists and (view.edits is None or name in view.edits):
+                claims[name] = claims[name]._replace(parents=_edited(heads, name, view))
+        return claims
 
     def _heads(self, row: _Row, columns: Iterable[str], *, whole: bool) -> RowHeads:
         reader = HeadReader(self._tx, self._context.sites, row.table, self._periods)
@@ -154,19 +165,22 @@ class AncestryWriter:
         self, row: _Row, heads: RowHeads, view: View, replaced: Sequence[str | None]
     ) -> dict[str | None, list[Write]]:
         """Return the losing heads of the conflicts that a write ends, by column."""
-        clashes, seen = heads.clashes(row.table.columns), dict[str | None, list[Write]]()
+        clashes, seen = heads.clashes(row.table.listed_columns), dict[str | None, list[Write]]()
         stored = conflict_store.derived(self._tx, row.table.no, row.key) if clashes else []
-        dismissed = {each.id for each in stored if each.status is not Status.OPEN}
+        dismissed = {each.id for each in stored if each.is_dismissed}
         for clash in clashes:
             conflict_id, is_touched = id_of(row.entry, row.key, clash), clash.column in (None, *replaced)
             is_settled = conflict_id in view.settles
-            if not (is_settled or (is_touched and (view.sees_conflicts or conflict_id in dismissed))):
+            is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules
+            if not (
+                is_settled or conflict_id in view.merges or (is_touched and (is_shown or conflict_id in dismissed))
+            ):
                 continue
+            takes_all = is_settled and clash.column is not None
             for column, head in clash.heads.items():
-                takes_all = is_settled and clash.column is not None
                 losers = (each for each in heads.heads(column) if each is not heads.winner(column))
                 seen.setdefault(column, []).extend(
-                    each for each in losers if takes_all or column not in each.cells or each.agrees_with(head, column)
+                    each for each in losers if takes_all or each is head or each.adds_nothing_to(head, column)
                 )
         return seen
 
@@ -178,8 +192,10 @@ class AncestryWriter:
             if rank <= opaque and (start := self._periods.start(rank)) is not None:
                 included |= Ranges.up_to(rank, start)
         site = self._context.site
-        unseen = (each for each in heads.history(column) if each.site == site and each.rank not in included)
-        own_after = max([self._start, *(reading_of(each.rank) for each in unseen if each in heads.heads(column))])
+        # The site's own range begins above the last of its writes that only an unseen head stands for.
+        unseen = (each.included(column) for each in heads.heads(column) if each.rank not in included)
+        last_unseen = max((each.last_of(site) for each in unseen), default=0)
+        own_after = max(self._start, included.start_of_range(site, last_unseen))
         return Claim(own_after, included.until(own_after, site))
 
 
@@ -188,13 +204,30 @@ def _seen(heads: RowHeads, column: str | None, view: View) -> list[Write]:
     if column is not None and column in view.stale:
         values = (each for each in heads.history(column) if each.kind is Kind.UPSERT and column in each.cells)
         shown = (each for each in values if each.is_logged and same_value(each.cells[column], view.stale[column]))
-        return [each for each in shown if each is not heads.winner(column)][:1]
+        base = [each for each in shown if each is not heads.winner(column)][:1]
+        deletes = [each for each in heads.heads(column) if each.kind is Kind.DELETE]
+        return deletes if view.stale[column] is DELETED else base
     winner = heads.winner(column)
     if winner is None or column is None:
         return heads.heads(column)
-    # A head without a value has nothing to lose, and neither has one with the value that is shown.
-    harmless = (each for each in heads.heads(column) if column not in each.cells or each.agrees_with(winner, column))
-    return [winner, *(heads.heads(column) if view.sees_conflicts else harmless)]
+    return [
+        winner,
+        *(each for each in heads.heads(column) if each is not winner and each.adds_nothing_to(winner, column)),
+    ]
+
+
+def _edited(heads: RowHeads, column: str, view: View) -> tuple[bytes, ...] | None:
+    """Return the parents of an edit: the write that it changes, none for an unwritten cell, or None if it is gone."""
+    shown = next(iter(_seen(heads, column, view)), None)
+    if shown is not None and shown.kind is Kind.UPSERT:
+        return (shown.rank[:CLOCK_BYTES],)
+    return () if view.stale.get(column) is None else None
+
+
+def _following(before: Claim, claim: Claim, *, is_insert: bool) -> Claim:
+    """Return the claim of a write that follows another to its cell in one transaction."""
+    parents = None if is_insert or claim.parents is None else (PREVIOUS_WRITE,)
+    return Claim(min(before.own_after, claim.own_after), before.others | claim.others, parents)
 
 
 def _without_common_names(claims: Claims, written: Mapping[str, object]) -> Claims:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Collection, Mapping
+from typing import Any, Final
 
 import msgspec
 
 from meshnode.model.event import Cell, KeyValue
+
+DELETED: Final = object()
+"""Stands for the value of a stale column if the author saw the row as deleted."""
 
 
 class View(msgspec.Struct, frozen=True):
     """What the author of a write had seen of its row. By default that is the current values, and no conflict."""
 
     stale: Mapping[str, Any] = {}  # the columns whose current version it had not seen, with the values that it had
-    sees_conflicts: bool = False  # the write ends the conflicts about its columns, and those about the row
+    sees_conflicts: bool = False  # the write ends the conflicts about the row, and about its columns without a rule
     settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
+    merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
+    edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
 
 
 class LocalChange(msgspec.Struct, frozen=True, gc=False):

@@ -64,7 +64,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
-    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), View(sees_conflicts=True)))
+    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), View(sees_conflicts=True, edits=None)))
     if changeset or len(timed) > len(changes):  # a delete must be shown together with its annotation
         drafts = list(_draft_changeset(context, timed, store))
     else:

@@ -21,6 +21,7 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
+from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, notices
@@ -256,12 +257,13 @@ class Materializer:
 
 
 def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
-    """Return the events reduced to the application's columns that the table accepts."""
-    return [
-        (rank, None if event.columns is None else without_internal(destination.accepted(event.columns)))
-        for rank, event in ranked
-        if not event.is_annotation
-    ]
+    """Return the writes, reduced to the application's columns that the table accepts and that can conflict."""
+
+    def reduced(columns: Mapping[str, Cell]) -> dict[str, Cell]:
+        cells = without_internal(destination.accepted(columns))
+        return {name: each for name, each in cells.items() if destination.merge_rules.get(name) is not MergeRule.LATEST}
+
+    return [(rank, event.columns and reduced(event.columns)) for rank, event in ranked if not event.is_annotation]
 
 
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: RowWrite) -> None:

@@ -58,6 +58,11 @@ class Conflict:
         """The event of each cell that is in conflict with a delete, if the conflict was derived."""
         return self.ours.cells or self.theirs.cells or {}
 
+    @property
+    def is_dismissed(self) -> bool:
+        """Whether this device has decided that the losing value is not needed."""
+        return self.status not in (Status.OPEN, Status.AGREED)
+
     def identifying_ranks(self, entry: TableEntry) -> tuple[Rank, Rank] | None:
         """Return the two ranks from which the ID was computed, or None if the record is damaged."""
         ours, theirs = self.ours.rank, self.theirs.rank
@@ -100,6 +105,13 @@ def put(tx: Tx, conflict: Conflict) -> None:
     """Store a conflict, replacing any with the same ID."""
     tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (conflict.id,))
     add(tx, conflict)
+
+
+def list_unmerged(tx: Tx, table_no: int, key_bytes: bytes) -> None:
+    """Open the conflicts of a row that were hidden until a merge had been tried."""
+    for each in derived(tx, table_no, key_bytes):
+        if each.status is Status.AGREED:
+            put(tx, replace(each, status=Status.OPEN))
 
 
 def stop_deriving(tx: Tx, conflict_id: bytes) -> None:

@@ -24,7 +24,7 @@ from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_heads
+from meshnode.store.tables import merge_queue, row_heads
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_heads import HeadReader
 
@@ -112,11 +112,20 @@ class Derivation:
         are_upserts = new and all(each.columns and each.columns.keys() <= self._table.columns.keys() for each in new)
         try:
             heads = self._reader.among(before, entry or (), new) if are_upserts else self._reader.of_history(key, state)
-            clashes = heads.clashes(self._table.columns)
+            clashes = heads.clashes(self._table.listed_columns)
             self._save_entry(key, state, entry, heads, clashes)
             self._update_ledger(key, clashes, new)
+            self._queue_for_merging(key, heads, clashes)
         except (CorruptStateError, EnvelopeError) as error:  # must not block the events
             self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=self._entry.text)
+
+    def _queue_for_merging(self, key: bytes, heads: RowHeads, clashes: Sequence[Clash]) -> None:
+        context, merged = self._context, self._table.merged_columns
+        if any(each.column in merged for each in clashes) or heads.revived_by_write_backs():
+            merge_queue.add(self._tx, self._table.no, key, context.env.wall_ms(), context.next_position)
+            context.pending.merges += 1
+        elif merged:
+            merge_queue.remove(self._tx, self._table.no, key)
 
     def _save_entry(
         self, key: bytes, state: RowState, entry: set[Rank] | None, heads: RowHeads, clashes: Sequence[Clash]
@@ -148,6 +157,8 @@ class Derivation:
         is_unproven = self._table.no in self._context.adopted and any(
             each.ancestry is None and self._periods.start(each.rank) is None for each in new
         )
+        if stored and is_unproven:
+            conflict_store.list_unmerged(tx, self._table.no, key)
         for each in stored.values():
             conflict_store.stop_deriving(tx, each.id)
             self._closed_with.add(each.their_no)
@@ -178,7 +189,7 @@ class Derivation:
             theirs,
             context.sites.number(self._tx, theirs.site),
             certain=True,
-            status=Status.OPEN,
+            status=Status.AGREED if column in self._table.merged_columns else Status.OPEN,
             reason="",
             watched=True,
             recorded_ms=context.env.wall_ms(),

@@ -43,6 +43,8 @@ def periods(context: Context, tx: Tx) -> Periods:
 def announce(context: Context, tx: Tx) -> None:
     """Begin a period if this site has none, if it has a new member to wait for, or if it has none left."""
     latest, membership = periods(context, tx).latest, context.membership
+    if context.site not in membership.by_site or membership.retired(context.site) is not None:
+        return
     named = {site for each in latest.values() for site in each.waits_for}
     named.update(site for (site,) in tx.execute("SELECT site FROM meshnode_old_members"))
     members = (named & membership.by_site.keys()) - {context.site, *latest}

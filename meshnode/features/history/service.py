@@ -11,7 +11,9 @@ from msgspec.structs import replace
 from meshnode.api.interface import values_size
 from meshnode.api.views.common import Key, parse_table
 from meshnode.api.views.history import RevertedRow, RevertReport
+from meshnode.engine.apply.local_changes import View
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.history.queries import plan_revert
@@ -95,7 +97,11 @@ def _write(table: str, batch: Sequence[Sequence[Step]], engine: Engine) -> list[
 
 def _changes(context: Context, tx: Tx, table: str, step: Step) -> Iterator[LocalChange]:
     entry, destination = require_table(context, tx, *parse_table(table))
-    change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes))
+    # A revert rejects the edits that have lost too, or a merge rule would apply them to the restored value.
+    conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
+    rejected = frozenset(each.id for each in conflicts if step.cells is None or each.column in step.cells)
+    view = View(sees_conflicts=True, settles=rejected)
+    change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:
         yield change(None)
         return

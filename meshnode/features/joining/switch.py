@@ -27,7 +27,7 @@ from meshnode.store.tables.value_lookup import load_side
 _MESH_TABLES: Final = (
     *("records", "keyring", "schema_records", "invites", "peers", "addresses", "told", "frontier", "reports"),
     *("log_counts", "log_sums", "log_rows", "log", "removed", "reclaims", "watermarks", "receipts", "repeats"),
-    *("changesets", "waiting", "blob_holders", "heads", "old_members"),
+    *("changesets", "waiting", "blob_holders", "heads", "merges", "old_members"),
 )
 _MESH_KEYS: Final = (
     "indirect_before_*",
@@ -99,7 +99,8 @@ def _keep_conflict_values(context: Context, tx: Tx) -> None:
 
 def _forget_mesh(context: Context, tx: Tx) -> None:
     outbound_stream.forget_all(tx)
-    tx.execute("UPDATE meshnode_conflicts SET derived = 0")  # their events stay behind
+    # The events of conflicts stay behind, so those can no longer be derived or merged.
+    tx.execute("UPDATE meshnode_conflicts SET derived = 0, status = replace(status, 'agreed', 'open') WHERE derived")
     changes.inline_all(tx)
     for name in _MESH_TABLES:
         tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL

@@ -24,6 +24,7 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import merge_queue
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.stream_state import BUNDLE_PATH
 
@@ -127,6 +128,11 @@ class ReplicationService:
             )
         return await self._with_schema_report(result)
 
+    async def _merges_done(self) -> int | None:
+        """Return a number that changes with every write-back, or None while one is due."""
+        storage = self._runtime.storage
+        return None if await storage.read(merge_queue.count) else storage.engine.context.pending.merges
+
     def _peer_states(self) -> dict[str, PeerState]:
         return {site_text(site): each for site, each in self._mesh.peer_states.items()}
 
@@ -142,6 +148,7 @@ class ReplicationService:
                 async with asyncio.timeout_at(end):
                     await self._update_definitions()
             changed, begun = self._runtime.storage.changed.listen(), loop.time()
+            merges = await self._merges_done()
             before = self._peer_states()
             confirmed = {site for site, each in before.items() if each.offered is not None}
             current = {site for site, each in before.items() if each.report_current}
@@ -155,6 +162,8 @@ class ReplicationService:
             if result.complete and not files:  # for the events that arrived during the check
                 files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
             result = await rows.add_to(_with_files(result, files), views)
+            if result.complete and (merges is None or merges != await self._merges_done()):
+                result, rows.is_final = _with_reasons(result, "concurrent edits are being merged"), False
             left = end - loop.time()
             if result.complete or rows.is_final or left <= 0 or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)

@@ -37,7 +37,15 @@ from meshnode.store.log import changes, event_log, held, notices, removed_ranges
 from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
-from meshnode.store.tables import adopted_files, row_heads, row_states, search_index, skipped_versions, withholding
+from meshnode.store.tables import (
+    adopted_files,
+    merge_queue,
+    row_heads,
+    row_states,
+    search_index,
+    skipped_versions,
+    withholding,
+)
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 from meshnode.store.tables.token_keys import complete_key
@@ -152,6 +160,7 @@ def _forget_row(
     adopted_files.request_erasure(tx, destination.no)
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
+    merge_queue.remove(tx, destination.no, key_bytes)
     row_heads.remove(tx, destination.no, key_bytes)
     waiting_rows.remove(tx, destination.no, key_bytes)
     skipped_versions.remove(tx, (destination.no, key_bytes))

@@ -18,6 +18,7 @@ from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import queries
+from meshnode.store.tables.eligibility import open_replicated_table
 
 
 def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
@@ -76,9 +77,13 @@ def members_lacking(mesh: MeshSnapshot, table: TableEntry, horizon: Hlc) -> list
 
 
 def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
-    """Return the clock of this device's first event in the table that a member has not confirmed, or None."""
-    members = _recipients(mesh, table)
-    return min((first for each in members for first in _unconfirmed(mesh, each, table, [mesh.own])), default=None)
+    """Return the clock of this device's first event in the table that a member has not confirmed, or None.
+
+    With a merge rule every author counts, because this device may be the last to have the edits of one.
+    """
+    members, opened = _recipients(mesh, table), open_replicated_table(mesh.tx, table) if table.registered else ""
+    authors = [mesh.own] if isinstance(opened, str) or not opened.merged_columns else list(mesh.membership.by_site)
+    return min((first for each in members for first in _unconfirmed(mesh, each, table, authors)), default=None)
 
 
 def _recipients(mesh: MeshSnapshot, table: TableEntry) -> list[bytes]:

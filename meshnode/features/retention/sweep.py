@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.members.history_cuts import announce_cut
@@ -20,8 +21,9 @@ from meshnode.features.retention.needed_events import NeededByRow, RowFilter
 from meshnode.features.retention.unconfirmed_content import UnconfirmedContent
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
+from meshnode.model.ancestry import decode_untrusted
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import CLOCK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.origin_keys import is_forged
 from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
@@ -164,7 +166,10 @@ class Sweep:
                 )
             if key not in self._needed:
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
-                self._needed[key] = RowFilter(filters, key, state, unmerged), content.events(key)
+                self._needed[key] = (
+                    RowFilter(filters, key, state, unmerged),
+                    content.events(key) | self._unmerged_edits(tx, entry, key),
+                )
             (row, unconfirmed), (_, only_in_log, contested) = self._needed[key], current
             needed, unneeded, outcome = row.examine(event, heads)
             if event.rank in contested or event.rank in unconfirmed:
@@ -200,6 +205,21 @@ class Sweep:
             or bool(conflicts.events((self._table_no, key)) or content.events(key))
             or bool(resend_queue.pending_among(tx, list(writes)))
         )
+
+    def _unmerged_edits(self, tx: Tx, entry: TableEntry, key: bytes) -> set[Rank]:
+        """Return the edits that this device or another may yet have to merge, and the values that they changed."""
+        table = self._context.destination(tx, entry)
+        if table is None or not (merged := table.merged_columns):
+            return set()
+        is_forked = any(each.column in merged for each in conflict_store.derived(tx, table.no, key))
+        since = ZERO if is_forked or waiting_rows.ranks(tx, table.no, key) else self._unconfirmed
+        if since is None:
+            return set()
+        events = [each for _, each in event_log.of_row(tx, table.no, key) if each.columns]
+        edits = [each for each in events if each.hlc >= since and merged & table.accepted(each.columns or {}).keys()]
+        claims = (claim for each in edits if each.ancestry for claim in decode_untrusted(each.ancestry).values())
+        parents = {clock for claim in claims for clock in claim.parents or ()}
+        return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
 
     def _takes_part(self, event: Event, limit: Hlc) -> bool:
         """Return whether the next event may be removed, or supersede others. Clocks above `limit` are doubtful."""

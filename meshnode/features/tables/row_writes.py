@@ -202,11 +202,12 @@ class _Plan:
             raise UsageError(
                 f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
             )
+        merged = table.destination.merged_columns  # there even this device's later write, or an equal one, is an edit
         columns = {
             name: value
             for name, value in write.columns.items()
             if name not in change.key and not (name in base and _same(base[name], value))
-            if before.row is None or _differs(before.row, name, value, write)
+            if before.row is None or _differs(before.row, name, value, write) or (name in merged and name in base)
         }
         if not columns:
             return []
@@ -223,10 +224,15 @@ class _Plan:
         if stored is not None and stored.row is not None:
             written = (name for name in columns if name in stored.state.columns)
             changed = [name for name in written if _differs(stored.row, name, base.get(name), write)]
-            self.unseen.add_cells(table, stored, changed)
-            stale += [name for name in changed if stored.state.columns[name][SITE_OF_RANK] != self._context.site]
+            self.unseen.add_cells(table, stored, [name for name in changed if name in table.destination.listed_columns])
+            stale += [
+                name
+                for name in changed
+                if name in merged or stored.state.columns[name][SITE_OF_RANK] != self._context.site
+            ]
+        self._context.pending.stale_edits += not merged.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
-        return [replace(change, columns=columns, view=View({name: base.get(name) for name in stale}))]
+        return [replace(change, columns=columns, view=View({name: base.get(name) for name in stale}, edits=None))]
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:

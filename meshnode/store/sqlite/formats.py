@@ -662,6 +662,15 @@ CREATE TABLE meshnode_heads (         -- what a row's conflicts follow from, bes
     PRIMARY KEY (table_no, key)
 ) WITHOUT ROWID;
 
+CREATE TABLE meshnode_merges (        -- rows whose concurrent edits wait for a merge rule (merge_queue.py)
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    since_ms INTEGER NOT NULL,
+    version INTEGER NOT NULL,
+    due_ms INTEGER NOT NULL,
+    PRIMARY KEY (table_no, key)
+) WITHOUT ROWID;
+
 CREATE TABLE meshnode_old_members (   -- sites that may run a release without ancestry (ancestry_periods.py)
     site BLOB PRIMARY KEY
 ) WITHOUT ROWID;

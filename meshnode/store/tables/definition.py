@@ -58,6 +58,16 @@ class ReplicatedTable:
         """Return the name that a column has now, given any of its names."""
         return self.aliases.get(name, name)
 
+    @property
+    def merged_columns(self) -> set[str]:
+        """The columns whose concurrent edits are combined."""
+        return {name for name, rule in self.merge_rules.items() if rule is not MergeRule.LATEST}
+
+    @property
+    def listed_columns(self) -> set[str]:
+        """The columns that can have conflicts."""
+        return {name for name in self.columns if self.merge_rules.get(name) is not MergeRule.LATEST}
+
     def takes(self, event: Event) -> bool:
         """Return whether a logged event applies to a row. An older version may have logged a forged one."""
         return event.key is not None and self.resolves(event.key) and not is_forged(event)

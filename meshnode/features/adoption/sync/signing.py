@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
@@ -24,6 +25,7 @@ from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_drop
 from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
+from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import held
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -114,7 +116,7 @@ def _settle(
         view = RowView(workspace, row, stored, base.values, outcome.changes)
         for column, ours, theirs in outcome.losers.conflicts:
             view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, base.unsigned.written)
-        outcome.changes = view.changes()
+        outcome.changes = view.changes(base.unsigned.written if base.unsigned.action is Action.UPDATE else ())
     if base is not None and outcome.base is None:
         file_conflicts.keep_deleted_row(tx, row, base.values)
     if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
@@ -246,7 +248,8 @@ class _RowSigner:
         implied = self._workspace.implied_defaults(self._table)
         # Other files may show a default in a cell that has no event, so even a null is a change there.
         explicit = {*unsigned.written, *self._table.checks.defaults} - stored.values.keys()
-        changed = {*differing(own, stored.values, carried), *explicit}
+        to_merge = self._edits_to_merge(unsigned, stored)
+        changed = {*differing(own, stored.values, carried), *explicit, *to_merge}
         for name in filter(changed.difference(postponed).__contains__, carried):
             value, rank = own.get(name), stored.state.columns.get(name)
             unproven = name in unsigned.unproven
@@ -257,7 +260,10 @@ class _RowSigner:
                 defaults.append(name)
                 continue
             rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
-            if rank is not None:
+            if rank is not None and name in to_merge:
+                self._contest(stored).record(name, value, rank)
+                wins = True
+            elif rank is not None:
                 wins = self._contest(stored).cell_wins(unsigned, name, value, rank)
             elif name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
                 self._contest(stored).record(name, value, stored.newest([name]))
@@ -267,6 +273,14 @@ class _RowSigner:
             if wins:
                 payload[name] = value
         return payload, [name for name in carried if name not in defaults and name not in postponed]
+
+    def _edits_to_merge(self, unsigned: Unsigned, stored: StoreRow) -> list[str]:
+        """Return the edited columns whose rule will merge in a value that the file has not shown."""
+        workspace, ranks = self._workspace, stored.state.columns
+        rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
+        merged = [name for name in unsigned.written if rules.get(name, MergeRule.LATEST) is not MergeRule.LATEST]
+        unseen = differing(stored.values, self._base.values, [name for name in merged if name in ranks])
+        return [name for name in unseen if derives_conflict_with(workspace.context, workspace.tx, ranks[name])]
 
     def _shows_default(self, name: str, value: Any, stored: StoreRow) -> bool:
         """Return whether every file shows this value in the column without an event."""

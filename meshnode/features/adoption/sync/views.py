@@ -6,7 +6,7 @@ value. A conflict stays in this device's own ledger only where ancestry is not i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -27,6 +27,7 @@ from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
+from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import is_internal, lost_name
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
@@ -50,14 +51,17 @@ class RowView:
 
     def add_conflict(self, column: str | None, ours: Version, theirs: Version, typed: Iterable[str] = ()) -> None:
         """Keep both sides of a conflict. `typed` has the columns that the application is known to have written."""
+        if self._workspace.merge_rules(self._table).get(column or "") is MergeRule.LATEST:
+            return
         if not self._share(column, ours.value, theirs.rank, set(typed)):
             file_conflicts.keep_value(self._workspace.tx, self._row, column, ours, theirs, self._workspace.now_ms)
 
-    def changes(self) -> list[LocalChange]:
-        """Return the changes to sign."""
+    def changes(self, edited: Collection[str] = ()) -> list[LocalChange]:
+        """Return the changes to sign. `edited` has the columns in which a user changed what the file showed."""
         changes = list(self._changes)
-        if self._unseen:
-            view, key = self._view(self._unseen), self._table.change(self._stored.values, None).key
+        if self._unseen or (edited and self._workspace.merge_rules(self._table)):
+            view = replace(self._view(self._unseen), edits=edited)
+            key = self._table.change(self._stored.values, None).key
             changes = [replace(each, view=view) if each.key == key else each for each in changes]
         if self._lost:  # any upsert would bring a deleted row back, so that is deleted again
             change = self._table.change(self._stored.values, {} if self._stored.state.exists else None)

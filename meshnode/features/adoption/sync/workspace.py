@@ -15,6 +15,7 @@ from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
@@ -84,6 +85,10 @@ class Workspace:
                 if table.token or table.app.columns[name].not_null or (is_small(default) and defined.is_added(name))
             }
         return self._defaults[table.no]
+
+    def merge_rules(self, table: BoundTable) -> Mapping[str, MergeRule]:
+        replicated = self.context.destination(self.tx, self.context.tables.numbered(self.tx, table.no))
+        return replicated.merge_rules if replicated else {}
 
     def parent_table(self, reference: Reference) -> BoundTable:
         return self._by_name[reference.parent]

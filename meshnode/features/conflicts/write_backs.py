@@ -1,0 +1,236 @@
+"""Merge concurrent edits by their columns' rules, and write the result as an ordinary event (profile §27.6).
+
+The engine queues each row in which a column with a rule has a losing head, and keeps that conflict unlisted. A row is
+then planned in a read transaction, merged on another thread, and written if it has not changed in between. What cannot
+be merged is listed. Each write-back includes more edits than the value that it replaces, so the process ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.apply.local_writes import may_write, write_changes
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.derivation import id_of
+from meshnode.engine.core.ancestry_periods import is_writing
+from meshnode.engine.core.context import Context
+from meshnode.errors import (
+    CorruptStateError,
+    EnvelopeError,
+    MembershipError,
+    MeshError,
+    NoRoomError,
+    NotFoundError,
+    UsageError,
+)
+from meshnode.features.retention.maintenance import log_deferred
+from meshnode.limits import MERGE_CHARACTERS, MIB
+from meshnode.merge.edits import CellHistory
+from meshnode.merge.heads import Write
+from meshnode.merge.rules import CONFLICT, Conflict, merge_values
+from meshnode.model.ancestry import Periods
+from meshnode.model.blobs import LargeValue, reference_in
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Cell, Scalar
+from meshnode.model.schema_records import MergeRule
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.blobs import content, large_values
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
+from meshnode.store.tables import merge_queue, queries, row_states
+from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.merge_queue import QueuedRow
+from meshnode.store.tables.row_heads import HeadReader
+from meshnode.store.tables.whole_rows import WholeRows
+
+EDITORS_FIRST_MS: Final = (
+    3_000  # other devices wait this long, so that a large mesh does not write each merge many times
+)
+RETRY_MS: Final = 1_000
+_PAGE_ROWS: Final = 64
+_PAGE_BYTES: Final = 16 * MIB
+
+
+@dataclass(slots=True)
+class _Cell:
+    """A cell with a rule, and its losing heads by conflict ID."""
+
+    name: str
+    rule: MergeRule
+    history: CellHistory
+    winner: Write
+    losers: dict[bytes, Write] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Plan:
+    """What to do for one queued row. By default nothing is written, and its conflicts are listed."""
+
+    queued: QueuedRow
+    cells: list[_Cell] = field(default_factory=list)
+    content: dict[LargeValue, Cell] = field(default_factory=dict)
+    editors: set[bytes] = field(default_factory=set)
+    size: int = 0  # of the values in memory
+    awaits_content: bool = False
+    columns: dict[str, Cell] | None = None  # to write, or None to delete the row
+    view: View | None = None  # None if there is nothing to write
+
+
+class WriteBacks:
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._lock = asyncio.Lock()
+
+    async def follow(self) -> None:
+        """Merge rows as they are queued, until cancelled."""
+        storage = self._runtime.storage
+        while True:
+            seen = await storage.write(lambda engine: engine.context.pending.merges)  # so those changes are committed
+            try:
+                await self.finish()
+                is_empty = not await storage.read(merge_queue.count)
+            except MeshError as error:
+                log_deferred("merging concurrent edits", error)
+                is_empty = False
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if is_empty else RETRY_MS / 1000):
+                    await storage.changed.until(partial(self._has_news, seen))
+
+    def _has_news(self, seen: int) -> bool:
+        return self._runtime.storage.engine.context.pending.merges != seen
+
+    async def finish(self) -> None:
+        """Merge the rows that are due."""
+        async with self._lock:
+            while plans := await self._runtime.storage.read(lambda tx: list(_plan_page(tx))):
+                await asyncio.to_thread(_merge_all, plans)
+                await self._write(plans)
+                self._runtime.peers.log_grew()
+
+    async def _write(self, plans: Sequence[_Plan]) -> None:
+        delay_ms = EDITORS_FIRST_MS if self._runtime.running else 0
+        try:
+            await self._runtime.storage.transact(lambda context, tx: _carry_out(context, tx, plans, delay_ms))
+        except (UsageError, NoRoomError, NotFoundError, MembershipError):  # a constraint or the quota refuses a result
+            if all(each.view is None for each in plans):
+                raise
+            for each in plans:
+                await self._write([each if len(plans) > 1 else _Plan(each.queued)])
+
+
+def _plan_page(tx: Tx) -> Iterator[_Plan]:
+    size, periods = 0, None
+    for queued in merge_queue.due(tx, wall_ms(), _PAGE_ROWS):
+        try:
+            periods = periods or Periods(schema_records.announcements(tx))
+            plan = _plan(tx, periods, queued)
+        except (CorruptStateError, EnvelopeError):
+            plan = _Plan(queued)
+        yield plan
+        if (size := size + plan.size) > _PAGE_BYTES:
+            return
+
+
+def _plan(tx: Tx, periods: Periods, queued: QueuedRow) -> _Plan:
+    plan, entry = _Plan(queued), TableNumbers().numbered(tx, queued.table_no)
+    table, state = open_replicated_table(tx, entry), row_states.get(tx, queued.table_no, queued.key)
+    if isinstance(table, str) or state is None or not entry.registered:
+        return plan
+    heads = HeadReader(tx, SiteNumbers(), table, periods).of_history(queued.key, state)
+    plan.size = sum(
+        len(each) for write in heads.writes for each in write.cells.values() if isinstance(each, str | bytes)
+    )
+    if revived := heads.revived_by_write_backs():
+        # The new delete includes no more than the one that it repeats.
+        plan.view, plan.editors = View(stale=dict.fromkeys(revived, DELETED)), {each.site for each in heads.writes}
+    elif not WholeRows(tx, entry, table).is_incomplete(queued.key, state):
+        cells: dict[str, _Cell] = {}
+        undecided = {each.id for each in conflict_store.derived(tx, table.no, queued.key) if not each.is_dismissed}
+        for clash in heads.clashes(table.merged_columns):
+            name, conflict_id = clash.column, id_of(entry, queued.key, clash)
+            if name is not None and conflict_id in undecided and (winner := heads.winner(name)) and winner.claims:
+                if name not in cells:
+                    cells[name] = _Cell(name, table.merge_rules[name], CellHistory(heads, name), winner)
+                cells[name].losers[conflict_id] = clash.heads[name]
+        for cell in cells.values():
+            _add_cell(tx, plan, cell)
+    return plan
+
+
+def _add_cell(tx: Tx, plan: _Plan, cell: _Cell) -> None:
+    """Add a cell to a plan, with the large values that merging it reads."""
+    plan.cells.append(cell)
+    sides = (cell.winner, *cell.losers.values())
+    plan.editors.update(clock[SITE_OF_RANK] for each in sides for clock in each.latest_edits(cell.name))
+    values, merged = [cell.winner.cells[cell.name]], cell.winner.included(cell.name)
+    for loser in cell.losers.values():
+        values += [value for edit in cell.history.missing_edits(loser, merged) or () for value in edit]
+    for value in values:
+        if type(value) is LargeValue and value.blob.size <= 4 * MERGE_CHARACTERS and value not in plan.content:
+            stored = content.find(tx, value.blob)
+            plan.awaits_content |= stored is not None and bool(stored.missing) and not stored.problem
+            plan.content[value] = large_values.load(tx, value)
+            plan.size += value.blob.size
+
+
+def _merge_all(plans: Sequence[_Plan]) -> None:
+    for plan in plans:
+        columns, merged_ids = dict[str, Cell](), set()
+        for cell in () if plan.awaits_content else plan.cells:
+            value, merged = cell.winner.cells[cell.name], cell.winner.included(cell.name)
+            for conflict_id, loser in cell.losers.items():
+                edits = cell.history.missing_edits(loser, merged)
+                result = CONFLICT if edits is None else _apply(plan, cell.rule, edits, value)
+                if result is not CONFLICT:
+                    value = columns[cell.name] = result
+                    merged |= loser.included(cell.name)
+                    merged_ids.add(conflict_id)
+        if columns:
+            plan.columns, plan.view = columns, View(merges=frozenset(merged_ids))
+
+
+def _apply(plan: _Plan, rule: MergeRule, edits: Sequence[tuple[Cell, Cell]], winner: Cell) -> Scalar | Conflict:
+    result = _loaded(plan, winner)
+    for edit in edits:
+        before, after = (_loaded(plan, each) for each in edit)
+        if result is CONFLICT or before is CONFLICT or after is CONFLICT:
+            return CONFLICT
+        result = merge_values(rule, before, after, result)
+    return result
+
+
+def _loaded(plan: _Plan, cell: Cell) -> Scalar | Conflict:
+    """Return a cell's value. Missing content cannot be merged, and neither can the description of an attachment."""
+    value = plan.content.get(cell, cell) if isinstance(cell, LargeValue) else cell
+    return CONFLICT if isinstance(value, LargeValue) or reference_in(value) else value
+
+
+def _carry_out(context: Context, tx: Tx, plans: Sequence[_Plan], delay_ms: int) -> None:
+    now_ms, changes = context.env.wall_ms(), []
+    for plan in plans:
+        queued = plan.queued
+        if not merge_queue.is_unchanged(tx, queued):
+            continue
+        is_others_turn = context.site not in plan.editors and 0 <= now_ms - queued.since_ms < delay_ms
+        if plan.awaits_content or (plan.view is not None and (is_others_turn or context.env.writes_paused())):
+            merge_queue.postpone(tx, queued, now_ms + RETRY_MS)
+            continue
+        merge_queue.remove(tx, queued.table_no, queued.key)
+        if plan.view is not None and may_write(context) and is_writing(context, tx):
+            entry = context.tables.numbered(tx, queued.table_no)  # the write queues the row again for what is left
+            changes.append(
+                LocalChange(entry.schema, entry.name, queries.key_of(queued.key), plan.columns, view=plan.view)
+            )
+        else:
+            conflict_store.list_unmerged(tx, queued.table_no, queued.key)
+    if changes:
+        write_changes(context, tx, changes)
+        context.pending.merges += 1
