@@ -144,6 +144,8 @@ class RowHeads:
         for write in history:
             if write.rank not in included:
                 yield write
+            elif write.kind is Kind.DELETE and write.carrier is None and write.claims is not None:
+                continue  # its carrier may have been compacted, and the default would include too much
             if write.claims is None or write is history[-1]:
                 return
             included |= write.included(column)

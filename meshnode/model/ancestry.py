@@ -10,7 +10,7 @@ Most events include just their author's earlier writes. That is the default and 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
@@ -19,6 +19,7 @@ import msgspec
 from meshnode.codec import cbor
 from meshnode.errors import CodecError
 from meshnode.limits import ANCESTRY_BYTES, ANCESTRY_RANGES
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import CLOCK_BYTES, U64_MAX, Hlc, Rank
 from meshnode.model.schema_records import Published, VersionChange
 
@@ -193,16 +194,20 @@ def _checked_bounds(author: bytes, clocks: list[Hlc]) -> tuple[Reading, ...]:
 class Periods:
     """The members' announcements of which of their events have ancestry."""
 
-    def __init__(self, announcements: Iterable[Published[VersionChange]] = ()) -> None:
-        self.latest: dict[bytes, VersionChange] = {}
+    def __init__(self, announcements: Sequence[Published[VersionChange]] = ()) -> None:
+        self.latest: dict[bytes, VersionChange] = {}  # of the sites that can read ancestry
         self._starts: dict[bytes, list[tuple[Reading, bool]]] = {}  # latest first
+        ends = {each.ends: each.after for _, each in announcements}
         for site, each in announcements:
             self.latest[site] = each
             self._starts.setdefault(site, []).insert(0, (reading(each.after), not each.waits_for))
+            if (end := ends.get((site, each.issued))) is not None:
+                del self.latest[site]
+                self._starts[site].insert(0, (reading(end), False))
 
     def start(self, rank: Rank) -> Reading | None:
         """Return the start of an event's period, or None if the event has no ancestry by default."""
-        for after, has_ancestry in self._starts.get(rank[16:32], ()):
+        for after, has_ancestry in self._starts.get(rank[SITE_OF_RANK], ()):
             if not after or after < reading_of(rank):
                 return after if has_ancestry else None
         return None

@@ -101,6 +101,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     created: tuple[str, ...] = ()  # the tables that the file got together with the events up to `until_ms`
     dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has
     waits_for: tuple[bytes, ...] = ()  # in an announcement, the members that cannot read ancestry (profile §27.2)
+    ends: tuple[bytes, Hlc] | None = None  # the signer and `issued` of an announcement whose signer was downgraded
 
 
 class AuthorSum(msgspec.Struct, frozen=True, array_like=True):

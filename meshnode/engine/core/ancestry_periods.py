@@ -62,6 +62,14 @@ def note_old_member(context: Context, tx: Tx, site: bytes) -> None:
         announce(context, tx)
 
 
+def note_old_hello(context: Context, tx: Tx, site: bytes) -> None:
+    """Handle a hello without the feature. A member that was downgraded cannot end its own period, so this site does."""
+    latest = periods(context, tx).latest
+    if site in latest and context.site in latest:
+        _begin(context, tx, context.clock, (site,), ends=(site, latest[site].issued))
+    note_old_member(context, tx, site)
+
+
 def start_for_writing(context: Context, tx: Tx, at_ms: int) -> Reading | None:
     """Return the start of the period of the events that are signed next, or None if they have no ancestry.
 
@@ -95,5 +103,9 @@ def derives_conflict_with(context: Context, tx: Tx, rank: Rank) -> bool:
     return number is not None and event_log.has_clock(tx, number, hlc_of_rank(rank))
 
 
-def _begin(context: Context, tx: Tx, after: Hlc, waits_for: tuple[bytes, ...]) -> None:
-    sign_and_store(context, tx, VersionChange(NODE_FILE, None, after, migrated=False, waits_for=waits_for), "")
+def _begin(
+    context: Context, tx: Tx, after: Hlc, waits_for: tuple[bytes, ...], ends: tuple[bytes, Hlc] | None = None
+) -> None:
+    sign_and_store(
+        context, tx, VersionChange(NODE_FILE, None, after, migrated=False, waits_for=waits_for, ends=ends), ""
+    )

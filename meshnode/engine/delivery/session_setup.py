@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.core.ancestry_periods import note_old_member
+from meshnode.engine.core.ancestry_periods import note_old_hello
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     request_everything,
@@ -80,7 +80,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     if has_blobs:
         notices.end(tx, "blob-unsupported", hello.site)
     if FEATURE_ANCESTRY not in hello.features:
-        note_old_member(context, tx, hello.site)
+        note_old_hello(context, tx, hello.site)
     if FEATURE_SCHEMA not in hello.features:
         gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)
         history_gaps.record(tx, None, gap)

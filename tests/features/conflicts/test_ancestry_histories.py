@@ -1,0 +1,157 @@
+"""Conflicts from ancestry, compared with a record of what each writer saw. Events arrive in any order."""
+
+import random
+from contextlib import ExitStack, closing
+from itertools import count
+
+import pytest
+from support.engines import PLAIN, Bench, members
+from support.mesh_context import TestTime
+from support.records import site_key
+
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core import ancestry_periods
+from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.retention import eviction
+from meshnode.limits import PAYLOAD_COLUMNS
+from meshnode.model.conflict import Status
+from meshnode.model.event import ANCESTRY_CELL
+from meshnode.store.log import schema_records
+from meshnode.store.sqlite.stored_events import unpack
+
+KEY = {"id": 1}
+
+
+class Device(Bench):
+    def run(self, job, *arguments, **named):
+        return self.engine.context.transact(lambda tx: job(self.engine.context, tx, *arguments, **named))
+
+    def write(self, columns, view=None):
+        self.time.now_ms += 1
+        return self.engine.write([LocalChange("main", "t", KEY, columns, view=view)])
+
+    def log(self):
+        return [unpack(each) for (each,) in self.sql("SELECT event FROM meshnode_log")]
+
+    def learn(self, other):
+        self.run(add_schema_records_untrusted, other.read(schema_records.raw_records), peer=other.key.site)
+
+    def take(self, events):
+        self.deliver(events, author_stream=False)
+
+    def compact(self):
+        sweep = eviction.compaction(self.engine.context, "main", "t")
+        while sweep.step():
+            pass
+        sweep.finish()
+
+    def shown(self):
+        return {name: value for name, value in (self.get(KEY) or {}).items() if value is not None}
+
+    def conflicts(self):
+        return self.read(lambda tx: [each for each in conflict_store.read_all(tx) if each.status is Status.OPEN])
+
+    def losers(self):
+        """Return the listed values that are not shown, leaving out the rivals of cells."""
+        values = set()
+        for each in self.conflicts():
+            if each.column is None:
+                values.update((each.ours.value or each.theirs.value).values())
+            else:
+                values.add(min(each.ours, each.theirs, key=lambda side: side.rank).value)
+        return values - set(self.shown().values())
+
+
+@pytest.fixture
+def devices(tmp_path):
+    time, membership = TestTime(), members(site_key(number).public_key for number in (1, 2, 3, 4))
+    made = [Device(tmp_path, own=no, name=f"{no}.db", time=time, membership=membership) for no in (1, 2, 3, 4)]
+    with ExitStack() as stack:
+        for each in made:
+            stack.enter_context(closing(each.engine))
+            each.engine.register_table(PLAIN)
+            each.run(ancestry_periods.announce)
+        for one, other in zip(made * 2, (made * 2)[1:], strict=False):
+            other.learn(one)
+        yield made
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
+def test_every_device_lists_exactly_the_values_that_nobody_replaced(devices, seed):
+    *writers, newcomer = devices
+    chance, numbers, written, replaced = random.Random(seed), count(1), set(), set()
+    for _ in range(40):
+        device, action = chance.choice(writers), chance.choices(["write", "delete", "take", "compact"], [5, 1, 5, 1])[0]
+        before = device.shown()
+        if action == "write":
+            cells = {name: next(numbers) for name in chance.sample("abc", chance.randint(1, 3))}
+            unseen = [name for name in cells if chance.random() < 0.1]
+            device.write(cells, View(stale=dict.fromkeys(unseen)))
+            written.update(cells.values())
+            replaced.update(before[name] for name in cells.keys() & before.keys() if name not in unseen)
+        elif action == "delete" and before:
+            device.write(None, View())
+            replaced.update(before.values())
+        elif action == "take":
+            device.take(chance.choice(writers).log())
+        elif action == "compact":
+            device.compact()
+    for device in writers * 2:
+        for other in writers:
+            device.take(other.log())
+    if seed % 2:
+        writers[0].compact()
+    events = writers[0].log()
+    for event in chance.sample(events, len(events)):
+        newcomer.take([event])
+
+    for device in devices:
+        assert device.losers() == written - replaced - set(device.shown().values())
+        assert {each.id for each in device.conflicts()} == {each.id for each in writers[0].conflicts()}
+
+
+def test_the_writes_of_one_author_carry_no_cell(devices):
+    a = devices[0]
+    for columns in ({"a": 1}, {"a": 2, "b": 3}, None, {"a": 4}):
+        a.write(columns)
+    assert [ANCESTRY_CELL.encode() in each for each in a.log()] == [False] * 4
+
+
+@pytest.mark.parametrize(
+    "cell", [b"", b"\0\xff", b"\0\x81\x83\xf6\x82\x20\0\x80", b"\0" + b"\x81" * 5000, bytes(70_000)], ids=len
+)
+def test_an_invalid_cell_includes_nothing(devices, cell):
+    a = devices[0]
+    a.write({"a": 1})
+    a.take([a.event(2, 50, KEY, {"a": 2, ANCESTRY_CELL: cell})])
+    assert (a.shown(), a.losers(), a.notices()) == ({"a": 2}, {1}, {})
+
+
+def test_a_write_of_the_most_columns_has_ancestry_too(devices):
+    a, b, *_ = devices
+    names = [f"c{no}" for no in range(PAYLOAD_COLUMNS)]
+    for each in (a, b):
+        each.engine.register_table(TableSpec("main", "wide", {"id": ""}, dict.fromkeys(names, "")))
+        each.take(a.log())
+        each.engine.write([LocalChange("main", "wide", KEY, dict.fromkeys(names, each.key.site))])
+    assert (set(b.get(KEY, "wide").values()), b.conflicts()) == ({b.key.site}, [])
+
+
+def test_a_downgraded_member_gets_no_cells_and_causes_no_false_conflict(devices):
+    a, downgraded, c, _ = devices
+    a.write({"a": 1})
+    a.run(ancestry_periods.note_old_hello, downgraded.key.site)
+    c.learn(a)
+    c.run(ancestry_periods.announce)
+    c.take([*a.log(), a.event(2, 50, KEY, {"a": 2})])
+    assert c.conflicts() == []
+    assert c.write({"a": 3})[0].ancestry is None
+
+    downgraded.learn(c)
+    downgraded.run(ancestry_periods.announce)
+    c.learn(downgraded)
+    c.run(ancestry_periods.announce)
+    assert c.run(ancestry_periods.is_writing)

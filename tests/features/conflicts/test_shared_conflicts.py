@@ -1,0 +1,85 @@
+"""Every device lists the same conflicts, and a decision on one ends them on all."""
+
+import pytest
+
+from meshnode.testing import LocalMesh
+
+pytestmark = pytest.mark.slow
+KEY = {"id": "n"}
+
+
+@pytest.fixture
+async def mesh():
+    async with LocalMesh("a", "b", "c") as mesh:
+        a, *_ = mesh
+        await a.add_table("notes", {"id": "TEXT"}, {"title": "TEXT", "body": "TEXT"})
+        await a.put("notes", KEY, {"title": "first", "body": "text"})
+        await mesh.wait_synced()
+        yield mesh
+
+
+async def listed(mesh):
+    """Return the open conflicts as the last device lists them, after checking that all have the same."""
+    await mesh.heal()
+    await mesh.wait_synced()
+    lists = [await node.conflicts() for node in mesh]
+    assert len({frozenset(each.id for each in conflicts) for conflicts in lists}) == 1
+    return lists[-1]
+
+
+async def titles(mesh):
+    return {row and row.columns["title"] for row in [await node.get("notes", KEY) for node in mesh]}
+
+
+@pytest.mark.parametrize("prefer", ["a", "b"])
+async def test_a_device_that_joins_after_compaction_ends_a_conflict_for_all(mesh, prefer):
+    a, b, _ = mesh
+    await mesh.partition()
+    await a.put("notes", KEY, {"title": "a"})
+    await b.put("notes", KEY, {"title": "b"})
+    before = await listed(mesh)
+    for node in mesh:
+        await node.compact()
+    late = await mesh.add("late")
+    (conflict,) = await listed(mesh)
+    assert (conflict.id, {conflict.ours.value, conflict.theirs.value}) == (before[0].id, {"a", "b"})
+
+    await late.resolve_conflict(conflict.id, prefer=prefer)
+    assert (await listed(mesh), await titles(mesh)) == ([], {prefer})
+
+
+@pytest.mark.parametrize(("prefer", "title"), [("a", "edited"), ("b", None)])
+async def test_several_edits_against_a_delete_are_one_conflict(mesh, prefer, title):
+    a, b, c = mesh
+    await mesh.partition()
+    await a.put("notes", KEY, {"title": "edited"})
+    await a.put("notes", KEY, {"body": "x" * 10_000})
+    assert (await b.remove("notes", KEY)).events == 1
+    (conflict,) = await listed(mesh)
+    assert conflict.ours.value == {"title": "edited", "body": "x" * 10_000}
+
+    await c.resolve_conflict(conflict.id, prefer=prefer)
+    assert (await listed(mesh), await titles(mesh)) == ([], {title})
+    assert [(await node.check()).count for node in mesh] == [0, 0, 0]
+
+
+async def test_what_an_edit_overwrote_unseen_is_listed_everywhere(mesh):
+    a, b, _ = mesh
+    await b.put("notes", KEY, {"title": "b"})
+    await mesh.wait_synced()
+    await a.put("notes", KEY, {"title": "a"}, base={"title": "first"})
+    (conflict,) = await listed(mesh)
+    assert (conflict.ours.value, conflict.theirs.value) == ("b", "a")
+
+
+async def test_a_conflict_returns_if_the_write_that_ended_it_is_revoked(mesh):
+    a, b, c = mesh
+    await mesh.partition()
+    await a.put("notes", KEY, {"title": "a"})
+    await b.put("notes", KEY, {"title": "b"})
+    (conflict,) = await listed(mesh)
+    receipt = await c.put("notes", KEY, {"title": "c"})
+    assert await listed(mesh) == []
+
+    await a.retire("c", at_ms=receipt.hlc[0] - 1)
+    assert [each.id for each in await a.conflicts()] == [conflict.id]
