@@ -192,7 +192,7 @@ async def test_an_on_demand_device_keeps_an_attachment_whose_author_has_closed_t
         await mesh.heal()
         await eventually(a.conflicts)
         await eventually(b.conflicts)
-        await a.resolve_conflict((await a.conflicts())[0].id, prefer="b")
+        await a.acknowledge_conflict((await a.conflicts())[0].id)
         for node in (a, b):
             await node.compact()
         await choose_author(mesh)
