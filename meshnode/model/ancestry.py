@@ -10,8 +10,8 @@ Most events include just their author's earlier writes. That is the default and 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
-from itertools import pairwise
+from collections.abc import Collection, Mapping, Sequence
+from functools import lru_cache
 from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -30,6 +30,9 @@ Reading: TypeAlias = int
 """An HLC reading as one number."""
 
 _AUTHOR_BYTES: Final = 8  # of the site id; a forged collision could do no more than resolving a conflict can
+_CACHED_BYTES: Final = 256
+_Unsigned: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+_Clock: TypeAlias = tuple[_Unsigned, _Unsigned]
 
 PREVIOUS_WRITE: Final = bytes(CLOCK_BYTES)
 """Stands for a parent in the same transaction, which has no clock yet."""
@@ -39,14 +42,19 @@ class _Group(msgspec.Struct, array_like=True):
     """A claim as the cell has it. Further items are ignored, so that later releases can add some."""
 
     columns: list[str] | None
-    own_after: Hlc
-    others: list[tuple[bytes, list[Hlc]]]
+    own_after: _Clock
+    others: list[
+        tuple[Annotated[bytes, msgspec.Meta(min_length=_AUTHOR_BYTES, max_length=_AUTHOR_BYTES)], list[_Clock]]
+    ]
     parents: tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...] | None = None
     is_write_back: bool = False
 
 
-def reading(hlc: Hlc) -> Reading:
-    return hlc.physical << 64 | hlc.logical
+_Groups: TypeAlias = list[_Group]
+
+
+def reading(hlc: tuple[int, int]) -> Reading:
+    return hlc[0] << 64 | hlc[1]
 
 
 def reading_of(rank: Rank) -> Reading:
@@ -96,10 +104,6 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
         end = bisect_left(bounds, at)
         return bounds[end - 1] if end % 2 else at
 
-    def newest(self, count: int) -> Ranges:
-        """Return the set with at most this many ranges of each author."""
-        return Ranges({author: each[-2 * count :] for author, each in self.bounds.items() if count})
-
 
 NOTHING: Final = Ranges({})
 
@@ -127,6 +131,12 @@ class Claim(NamedTuple):
         own = Ranges.up_to(rank, self.own_after)
         return self.others.until(reading_of(rank)) | own if self.others.bounds else own
 
+    def includes(self, rank: Rank, earlier: Rank) -> bool:
+        """Return whether `of(rank)` has a write of lower rank, without building the set."""
+        return (
+            _author_of(earlier) == _author_of(rank) and reading_of(earlier) > self.own_after
+        ) or earlier in self.others
+
     def is_default(self, period_start: Reading) -> bool:
         return self == Claim(period_start)
 
@@ -143,7 +153,9 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
     while True:
         groups: dict[object, list[Any]] = {}
         for column, claim in claims.items():
-            others = tuple(sorted(claim.others.newest(count).bounds.items()))
+            others = tuple(
+                sorted((author, bounds[-2 * count :]) for author, bounds in claim.others.bounds.items() if count)
+            )
             key = (column is None, claim.own_after, others, claim.parents, claim.is_write_back)
             if key not in groups:
                 ranges = [[author, list(map(_pair, bounds))] for author, bounds in others]
@@ -151,7 +163,7 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
                 groups[key] += [] if claim.parents is None else [list(claim.parents), claim.is_write_back]
             if column is not None:
                 groups[key][0].append(column)
-        cell = bytes([is_annotation]) + cbor.encode(list(groups.values()))
+        cell = bytes([is_annotation]) + cbor.dump(list(groups.values()), floats=False)
         if len(cell) <= ANCESTRY_BYTES or not count:
             return cell
         count //= 2
@@ -165,30 +177,30 @@ def decode_untrusted(cell: bytes) -> Claims:
     """Return the claims in an ancestry cell. An invalid one includes nothing."""
     if len(cell) > ANCESTRY_BYTES:
         return _NO_CLAIMS
+    return _decode(cell) if len(cell) > _CACHED_BYTES else _cached(cell)
+
+
+def _decode(cell: bytes) -> Claims:
     claims = dict(_NO_CLAIMS)
     try:
-        groups = msgspec.convert(cbor.load_untrusted(cell[1:]), list[_Group], builtin_types=(bytes,))
+        groups = msgspec.convert(cbor.load_untrusted(cell[1:]), _Groups, builtin_types=(bytes,))
         for each in groups:
-            others = Ranges({author: _checked_bounds(author, bounds) for author, bounds in each.others})
-            claim = Claim(_checked(each.own_after), others, each.parents, each.is_write_back and bool(each.parents))
+            others = Ranges({author: _checked_bounds(bounds) for author, bounds in each.others})
+            claim = Claim(reading(each.own_after), others, each.parents, each.is_write_back and bool(each.parents))
             claims.update(dict.fromkeys([None] if each.columns is None else each.columns, claim))
     except (CodecError, msgspec.ValidationError):
         return _NO_CLAIMS
     return claims
 
 
-def _checked(hlc: Hlc) -> Reading:
-    if not (0 <= hlc.physical <= U64_MAX and 0 <= hlc.logical <= U64_MAX):
-        raise CodecError("a clock must be two unsigned 64-bit integers")
-    return reading(hlc)
+_cached: Final = lru_cache(maxsize=1024)(_decode)  # an author repeats a cell until another writes
 
 
-def _checked_bounds(author: bytes, clocks: list[Hlc]) -> tuple[Reading, ...]:
-    bounds = tuple(map(_checked, clocks))
-    is_rising = all(one <= other for one, other in pairwise(bounds))
-    if len(author) != _AUTHOR_BYTES or len(bounds) % 2 or len(bounds) > 2 * ANCESTRY_RANGES or not is_rising:
+def _checked_bounds(clocks: list[_Clock]) -> tuple[Reading, ...]:
+    bounds = [physical << 64 | logical for physical, logical in clocks]
+    if len(bounds) % 2 or len(bounds) > 2 * ANCESTRY_RANGES or bounds != sorted(bounds):
         raise CodecError("invalid ranges")
-    return bounds
+    return tuple(bounds)
 
 
 class Periods:
@@ -204,6 +216,13 @@ class Periods:
             if (end := ends.get((site, each.issued))) is not None:
                 del self.latest[site]
                 self._starts[site].insert(0, (reading(end), False))
+
+    def are_alike(self, ranks: Collection[Rank]) -> bool:
+        """Return whether events are all from one period of one author."""
+        return (
+            len({rank[SITE_OF_RANK] for rank in ranks}) == 1
+            and self.start(min(ranks)) == self.start(max(ranks)) is not None
+        )
 
     def start(self, rank: Rank) -> Reading | None:
         """Return the start of an event's period, or None if the event has no ancestry by default."""

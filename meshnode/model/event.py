@@ -150,14 +150,18 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
     except CodecError as error:
         raise MalformedError(str(error)) from None
     hlc, referring = Hlc(physical, logical), _NO_COLUMNS
-    ancestry = _take_ancestry(columns) if columns and ANCESTRY_CELL in columns else None
+    ancestry = _take_ancestry(columns)
     if columns and _REFERENCE_BYTES in envelope.payload:
         columns, referring = decode_references_untrusted(columns)
     return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, hlc, referring, ancestry)
 
 
-def _take_ancestry(columns: dict[str, Any]) -> bytes | None:
-    return columns.pop(ANCESTRY_CELL) if type(columns[ANCESTRY_CELL]) is bytes else None
+def _take_ancestry(columns: dict[str, Any] | None) -> bytes | None:
+    return (
+        columns.pop(ANCESTRY_CELL)
+        if columns and ANCESTRY_CELL in columns and type(columns[ANCESTRY_CELL]) is bytes
+        else None
+    )
 
 
 def encode_key(key: Mapping[str, KeyValue]) -> bytes:
@@ -175,6 +179,15 @@ def key_bytes_untrusted(data: bytes) -> bytes:
         return _encode_key(payload["row_key"])
     except (CodecError, KeyError, TypeError) as error:
         raise MalformedError(f"an event has no readable row key: {error}") from None
+
+
+def ancestry_untrusted(data: bytes) -> bytes | None:
+    """Return an event's ancestry cell without validating the rest, which is faster. Raises MalformedError."""
+    try:
+        payload: Any = cbor.load_untrusted(split_event_untrusted(data).payload)
+        return _take_ancestry(payload["payload"])
+    except (CodecError, KeyError, TypeError) as error:
+        raise MalformedError(f"an event has no readable payload: {error}") from None
 
 
 def open_event_untrusted(data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> Event:
@@ -297,7 +310,7 @@ def _draft(
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
     referring = _NO_COLUMNS
-    ancestry = _take_ancestry(ordered) if ordered and ANCESTRY_CELL in ordered else None
+    ancestry = _take_ancestry(ordered)
     if ordered and _REFERENCE_BYTES in payload:
         ordered, referring = decode_references_untrusted(ordered)
     return Draft(payload, schema, table, ordered_key, key_bytes, ordered, hlc, referring, ancestry)

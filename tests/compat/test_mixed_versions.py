@@ -83,3 +83,28 @@ def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upg
         with upgraded.running(address):
             upgraded.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
             assert titles(upgraded) == {"n1": "Milk"}
+
+
+def test_a_release_meets_no_ancestry_until_it_is_upgraded(release, build_of, tmp_path):
+    host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))
+    store = guest.home / "meshnode.db"
+
+    def write_in_turn(other):
+        """Return the number of events with an ancestry cell."""
+        with other.running(address):
+            other.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+            for device, *command in ((host, "put", "title=1"), (other, "put", "title=2"), (host, "rm")):
+                device.run(command[0], "notes", "id=n", *command[1:])
+                device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+            assert host.json("conflicts") == other.json("conflicts") == []
+        assert sql(store, "SELECT * FROM meshnode_ignored") == []
+        assert sql(store, "SELECT kind FROM meshnode_notices WHERE kind <> 'resurrected'") == []
+        return sql(store, "SELECT count(*) FROM meshnode_log WHERE instr(event, CAST(':meshnode-seen' AS BLOB))")[0][0]
+
+    host.run("init", "--name", "host")
+    host.run(*NOTES)
+    with host.running() as address:
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+        guest.run(*NOTES)
+        assert write_in_turn(guest) == 0
+        assert write_in_turn(Device(guest.home)) == 2

@@ -26,7 +26,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     then the preferred side, or `neither` until one is chosen.
     """
 
-    id: str  # the same on both authors' devices
+    id: str  # the same on every device
     table: str
     key: Values  # empty if omitted to limit the listing's size
     column: str | None  # null if the conflict is over the row's existence

@@ -18,7 +18,7 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.merge.edits import latest_edits
-from meshnode.merge.heads import Kind, RowHeads, Write
+from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, Claim, Claims, Ranges, Reading, reading_of
@@ -40,7 +40,8 @@ class _Row(NamedTuple):
     table: ReplicatedTable
     key: bytes
     state: RowState
-    further: set[Rank]  # see `row_heads`
+    further: set[Rank] | None  # its entry in `row_heads`
+    cells: Mapping[Rank, bytes | None]  # the ancestry cells of its logged winners
 
 
 class _Unmerged(NamedTuple):
@@ -72,6 +73,8 @@ class AncestryWriter:
             table = self._context.destination(self._tx, entry)
             if table is None:
                 continue  # ingest refuses the write
+            if self._is_only_author(table) and all(changes[index].view is None for index in indexes):
+                continue
             keys = [encode_key(changes[index].key) for index in indexes]
             with_view = {key for index, key in zip(indexes, keys, strict=True) if changes[index].view is not None}
             rows = self._shared_rows(entry, table, keys, with_view)
@@ -79,6 +82,10 @@ class AncestryWriter:
                 if key in rows:
                     rewritten[index] = list(self._rewrite(rows[key], changes[index]))
         return rewritten
+
+    def _is_only_author(self, table: ReplicatedTable) -> bool:
+        run = b"" if table.merge_rules else row_heads.sole_run(self._tx, table.no)
+        return run[SITE_OF_RANK] == self._context.site and self._periods.start(run) == self._start
 
     def _shared_rows(
         self, entry: TableEntry, table: ReplicatedTable, keys: Sequence[bytes], with_view: set[bytes]
@@ -90,12 +97,11 @@ class AncestryWriter:
         entries = row_heads.load(self._tx, table.no, list(states))
         ranks = {key: state.ranks() for key, state in states.items()}
         site, start = self._context.site, self._start
-        own = {
-            rank for each in ranks.values() for rank in each if rank[SITE_OF_RANK] == site and reading_of(rank) > start
-        }
-        own.difference_update(list(event_log.with_ancestry(self._tx, own)))
+        cells = event_log.ancestry_cells(self._tx, set().union(*ranks.values()))
+        own = {rank for rank, cell in cells.items() if cell is None and rank[SITE_OF_RANK] == site}
+        own -= {rank for rank in own if reading_of(rank) <= start} if start else set()
         return {
-            key: _Row(entry, table, key, state, entries.get(key, set()))
+            key: _Row(entry, table, key, state, entries.get(key), cells)
             for key, state in states.items()
             if key in entries or key in with_view or table.merge_rules or not ranks[key] <= own
         }
@@ -113,8 +119,9 @@ class AncestryWriter:
             return
         is_annotation = columns is None or (not columns and bool(change.lost or view.settles))
         written = change.lost or ({} if is_annotation else written_cells(columns or {}))
-        claims = self._claims(row, change, view, written)
-        for column in claims:
+        claims = None if is_annotation or view.stale else self._over_winners(row, written)
+        claims = claims or self._claims(row, change, view, written)
+        for column in claims if earlier.claims else ():
             if (before := earlier.claims.get(column, earlier.claims.get(None))) is not None:
                 claims[column] = _following(before, claims[column], is_insert=earlier.is_deleted)
         self._unmerged[row.table.no, row.key] = _Unmerged({**earlier.claims, **claims}, columns is None)
@@ -128,6 +135,25 @@ class AncestryWriter:
                 yield change
         else:
             yield replace(change, ancestry=ancestry.encode(_without_common_names(claims, written)))
+
+    def _over_winners(self, row: _Row, columns: Iterable[str]) -> dict[str | None, Claim] | None:
+        """Do what `_claims` does for an upsert, without loading events. Return None unless the row is that simple."""
+        if row.further is not None or row.table.merge_rules:
+            return None
+        reader = HeadReader(self._tx, self._context.sites, row.table, self._periods)
+        by_winner: dict[Rank | None, Claims] = {} if row.state.tombstone else {None: {None: Claim(self._start)}}
+        claims: dict[str | None, Claim] = {}
+        for column in columns:
+            rank = row.state.columns.get(column)
+            if rank is not None and rank not in by_winner and rank in row.cells:
+                by_winner[rank] = {
+                    name: Claim(self._start, claim.of(rank).until(self._start, self._context.site))
+                    for name, claim in (reader.claims(rank, row.cells[rank]) or {}).items()
+                }
+            if column == KEY_ONLY or not (found := by_winner.get(rank)):
+                return None
+            claims[column] = found.get(column, found[None])
+        return claims
 
     def _claims(
         self, row: _Row, change: LocalChange, view: View, written: Mapping[str, object]
@@ -155,7 +181,7 @@ class AncestryWriter:
         reader = HeadReader(self._tx, self._context.sites, row.table, self._periods)
         with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not keep its row from being written
             if not whole:
-                heads = reader.among(row.state, row.further)
+                heads = reader.among(row.state, row.further or ())
                 if all(each is None or each.claims is not None for each in map(heads.winner, columns)):
                     return heads
             return reader.of_history(row.key, row.state)
@@ -188,7 +214,7 @@ class AncestryWriter:
         included = reduce(or_, (each.included(column) for each in seen), NOTHING)
         # A write without ancestry stands for all before it, and other devices may have some of those without it.
         opaque = max((each.rank for each in seen if each.claims is None), default=b"")
-        for rank in {*row.further, *(each.rank for each in heads.writes)} if opaque else ():
+        for rank in {*(row.further or ()), *(each.rank for each in heads.writes)} if opaque else ():
             if rank <= opaque and (start := self._periods.start(rank)) is not None:
                 included |= Ranges.up_to(rank, start)
         site = self._context.site

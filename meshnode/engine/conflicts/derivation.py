@@ -16,15 +16,17 @@ from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import HEADS_PER_ROW
-from meshnode.merge.heads import KEY_ONLY, Clash, Kind, RowHeads, Write
+from meshnode.merge.heads import KEY_ONLY, Clash, RowHeads
 from meshnode.merge.rows import RowState, fold
-from meshnode.model.conflict import SITE_OF_RANK, Side, Status, conflict_id
+from meshnode.model.ancestry import Claims
+from meshnode.model.conflict import Side, Status, conflict_id
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
+from meshnode.model.tokens import is_internal
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import merge_queue, row_heads
+from meshnode.store.tables import merge_queue, row_heads, row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_heads import HeadReader
 
@@ -52,56 +54,80 @@ class Derivation:
         self, events: Mapping[bytes, Sequence[tuple[Rank, Event]]], before: Mapping[bytes, tuple[RowState, str | None]]
     ) -> None:
         """Take account of merged events, given by row together with the rows' earlier states."""
+        ranks = [rank for ranked in events.values() for rank, event in ranked if event.ancestry is None]
+        make_claims = len(ranks) < sum(map(len, events.values()))
+        if not events or self._continue_sole_run([] if make_claims else ranks):
+            return
         entries = row_heads.load(self._tx, self._table.no, list(before))
+        if not (entries or make_claims) and all(self._periods.start(each) is None for each in ranks):
+            return
+        overtaking = (state for key, (state, _) in before.items() if min(events[key])[0] < (state.upsert or b""))
+        cells = event_log.ancestry_cells(self._tx, {rank for state in overtaking for rank in state.ranks()})
         for key, ranked in events.items():
-            if key not in before and len(ranked) == 1 and ranked[0][1].ancestry is None:
-                continue
             state = before[key][0] if key in before else RowState()
-            if key in entries or not (self._is_one_run(state, ranked) or self._replace_winners(state, ranked)):
+            if key in entries or not (self._is_one_run(state, ranked) or self._is_sequential(state, ranked, cells)):
                 self._derive(key, state, entries.get(key), [event for _, event in ranked])
         self._trim()
 
     def rebuild(self, states: Mapping[bytes, RowState]) -> None:
         """Derive rows from their whole history, after events were taken back or the table has changed."""
         self._ending = Status.WITHDRAWN, conflict_store.TAKEN_BACK
+        if states:
+            self._continue_sole_run([])
         entries = row_heads.load(self._tx, self._table.no, list(states))
         for key, state in states.items() if self._periods.latest else ():
             self._derive(key, state, entries.get(key), [])
         self._trim()
 
-    # --- The common cases, which need no earlier event
+    # --- The common cases, in which the winners stay the only heads
+
+    def _continue_sole_run(self, ranks: Sequence[Rank]) -> bool:
+        """Record and return whether the table is still one run with these events. None at all end the run."""
+        tx, table_no = self._tx, self._table.no
+        known = run = row_heads.sole_run(tx, table_no)
+        if not known and ranks and not row_states.keys_after(tx, table_no, b"", 1):
+            run = ranks[0]
+        if not (run and ranks and self._periods.are_alike([run, *ranks])):
+            run = b""
+        if run != known:
+            row_heads.set_sole_run(tx, table_no, run)
+        return bool(run)
 
     def _is_one_run(self, state: RowState, ranked: Sequence[tuple[Rank, Event]]) -> bool:
-        """Return whether the row and the events are all from one period of one author, or the events lack ancestry."""
+        """Return whether a row and its new events, which make no claims, are all from one period of one author."""
         ranks = [rank for rank, event in ranked if event.ancestry is None]
-        if len(ranks) < len(ranked):
-            return False
-        start, site = self._periods.start(ranks[0]), ranks[0][SITE_OF_RANK]
-        if start is None:
-            return all(self._periods.start(rank) is None for rank in ranks[1:])
-        others = (*ranks[1:], *state.ranks())
-        return all(rank[SITE_OF_RANK] == site and self._periods.start(rank) == start for rank in others)
+        return len(ranks) == len(ranked) and self._periods.are_alike([*ranks, *state.ranks()])
 
-    def _replace_winners(self, state: RowState, ranked: Sequence[tuple[Rank, Event]]) -> bool:
-        """Return whether each event is an ordinary upsert that includes the values which it overwrites."""
+    def _is_sequential(
+        self, state: RowState, ranked: Sequence[tuple[Rank, Event]], cells: dict[Rank, bytes | None]
+    ) -> bool:
+        """Return whether each event is an upsert that includes the winners of its cells, or is included by them.
+
+        `cells` has the ancestry cells of the winners that have overtaken an event.
+        """
         winners = dict(state.columns)
         for rank, event in ranked:
-            write = self._reader.write_of(event)
-            if write.kind is not Kind.UPSERT or not write.cells.keys() <= self._table.columns.keys():
+            columns, cells[rank] = event.columns, event.ancestry
+            if not columns or self._table.accepted(columns) is not columns or all(map(is_internal, columns)):
                 return False
-            if write.claims is None or write.claims.keys() - {None, *write.cells} or self._has_exception(write):
-                return False
-            for column in write.cells:
-                previous = winners.get(column, state.tombstone)
-                if previous is not None and not (previous < rank and previous in write.included(column)):
+            for rival in {winners.get(name, state.tombstone) or b"" for name in columns}:
+                earlier, later = sorted((rank, rival))
+                claims = self._reader.claims(later, cells[later]) if later in cells else None
+                if claims is None or later == state.tombstone or self._has_exception(later, claims):
                     return False
-                winners[column] = rank
+                if later == rank and claims.keys() - {None, *columns}:
+                    return False
+                shared = [name for name in columns if (winners.get(name, state.tombstone) or b"") == rival]
+                named = {name if name in claims else None for name in shared}
+                if earlier and not all(claims[name].includes(later, earlier) for name in named):
+                    return False
+                winners.update(dict.fromkeys(shared, later))
         return True
 
-    def _has_exception(self, write: Write) -> bool:
+    def _has_exception(self, rank: Rank, claims: Claims) -> bool:
         """Return whether a write leaves out one of its author's, which may have yet to arrive."""
-        start = self._periods.start(write.rank)
-        return any(claim.own_after != start for claim in (write.claims or {}).values())
+        start = self._periods.start(rank)
+        return any(claim.own_after != start for claim in claims.values())
 
     # --- The general case
 
@@ -136,7 +162,11 @@ class Derivation:
             sample = "too many conflicts in one row: dropped the oldest from the list"
             self._context.record_notice(self._tx, "conflicts-dropped", None, sample, table=self._entry.text)
         is_forked = any(heads.heads(column) != [heads.winner(column)] for column in heads.columns)
-        if further or is_forked or any(each.rank in needed and self._has_exception(each) for each in heads.writes):
+        if (
+            further
+            or is_forked
+            or any(each.rank in needed and self._has_exception(each.rank, each.claims or {}) for each in heads.writes)
+        ):
             row_heads.save(self._tx, self._table.no, key, further[-HEADS_PER_ROW:])
         elif entry is not None:
             row_heads.remove(self._tx, self._table.no, key)

@@ -17,7 +17,7 @@ from meshnode.model.hlc import Rank, split_clock
 from meshnode.store.log import event_log, held
 from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_heads, row_states
 
 _BATCH_BYTES = 4 * MIB
 
@@ -50,6 +50,7 @@ class LogSalvage:
             # Stored clocks also cover evicted and lost events. Without their values they would block the refetch.
             if row.shown is not None or not row.state.exists or row.entry.text not in self._source.damaged:
                 row_states.save(self._tx, [stored])
+                row_heads.set_sole_run(self._tx, stored[0], b"")  # the state may name events that were not replayed
         return self._tally
 
     def _read_events(self) -> None:

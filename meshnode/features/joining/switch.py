@@ -38,6 +38,7 @@ _MESH_KEYS: Final = (
     "former_horizon_*",
     "iroh_record_*",
     "blob_peer_*",
+    "one_run_*",
     meta.REWOUND_AT,
 )
 

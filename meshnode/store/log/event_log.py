@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.blobs import REFERENCE_SUFFIX
-from meshnode.model.event import ANCESTRY_CELL, Event, parse_event_untrusted, split_event_untrusted
+from meshnode.model.event import ANCESTRY_CELL, Event, ancestry_untrusted, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.blobs import references
 from meshnode.store.log import changes, event_counts
@@ -133,15 +133,23 @@ def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
 
 def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
     """Yield the positions of the events whose site, clock and id prefix match a rank, without reading the events."""
-    return _select_by_rank(tx, ranks, "position", "TRUE")
+    return (position for (position,) in _select_by_rank(tx, ranks, "position"))
 
 
-def with_ancestry(tx: Tx, ranks: Iterable[Rank]) -> Iterator[Rank]:
-    """Yield those of these ranks whose event may have an ancestry cell, without parsing the events."""
-    return _select_by_rank(tx, ranks, "column5", f"instr(event, x'{ANCESTRY_CELL.encode().hex()}')")
+def ancestry_cells(tx: Tx, ranks: Iterable[Rank]) -> dict[Rank, bytes | None]:
+    """Return the ancestry cell of each of these events that is logged and readable, or None if it has none."""
+    cells = dict(
+        _select_by_rank(tx, ranks, f"column5, iif(instr(event, x'{ANCESTRY_CELL.encode().hex()}'), event, NULL)")
+    )
+    for rank in [rank for rank, stored in cells.items() if stored is not None]:
+        try:
+            cells[rank] = ancestry_untrusted(unpack(cells[rank]))
+        except EnvelopeError:
+            del cells[rank]  # `check` reports damaged events
+    return cells
 
 
-def _select_by_rank(tx: Tx, ranks: Iterable[Rank], result: str, where: str) -> Iterator[Any]:
+def _select_by_rank(tx: Tx, ranks: Iterable[Rank], result: str) -> Iterator[Any]:
     parts = ((rank, _RANK.unpack_from(rank)) for rank in ranks if len(rank) == RANK_BYTES)  # skip a damaged one
     wanted = [
         (site, to_sql(physical), to_sql(logical), prefix, rank) for rank, (physical, logical, site, prefix) in parts
@@ -150,10 +158,10 @@ def _select_by_rank(tx: Tx, ranks: Iterable[Rank], result: str, where: str) -> I
         found = tx.execute(
             f"SELECT {result} FROM ({values}) CROSS JOIN meshnode_sites ON site = column1"  # noqa: S608  # placeholders
             " CROSS JOIN meshnode_log INDEXED BY meshnode_log_clock"
-            f" ON site_no = no AND physical = column2 AND logical = column3 AND id_prefix = column4 WHERE {where}",
+            " ON site_no = no AND physical = column2 AND logical = column3 AND id_prefix = column4",
             parameters,
         )
-        yield from (each for (each,) in found.fetchall())
+        yield from found.fetchall()
 
 
 def origin_of(tx: Tx, position: int) -> tuple[int, int, Hlc] | None:

@@ -7,6 +7,7 @@ their authors. Any other row's entry lists the further events that its heads fol
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final
 
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
@@ -17,12 +18,28 @@ from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.model.tokens import with_lost_values, without_internal
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.renames import with_current_names
 from meshnode.store.tables.row_states import chunks
 from meshnode.store.tables.value_lookup import lookup_event
+
+_ONE_RUN: Final = "one_run_{}"  # meta key, per table number: a rank from that run, or empty bytes
+
+
+def sole_run(tx: Tx, table_no: int) -> Rank:
+    """Return one of a table's events if all are from one period of one author and make no claims, or else b"".
+
+    No row of such a table needs looking at, which keeps an import and a first catch-up fast.
+    """
+    found = meta.read(tx, _ONE_RUN.format(table_no))
+    return found if isinstance(found, bytes) else b""
+
+
+def set_sole_run(tx: Tx, table_no: int, rank: Rank) -> None:
+    meta.write(tx, _ONE_RUN.format(table_no), rank)
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, set[Rank]]:
@@ -99,7 +116,7 @@ class HeadReader:
 
     def write_of(self, event: Event) -> Write:
         table, rank = self._table, event.rank
-        claims = self._claims(event, rank)
+        claims = self.claims(rank, event.ancestry)
         if event.columns is None:
             return Write(rank, Kind.DELETE, {}, claims)
         if event.is_annotation:
@@ -112,9 +129,10 @@ class HeadReader:
             }
         return Write(rank, Kind.UPSERT, cells, claims)
 
-    def _claims(self, event: Event, rank: Rank) -> Claims | None:
-        if event.ancestry is None:
+    def claims(self, rank: Rank, cell: bytes | None) -> Claims | None:
+        """Return the claims of an event with this ancestry cell, or None if it has no ancestry."""
+        if cell is None:
             start = self._periods.start(rank)
             return None if start is None else {None: Claim(start)}
-        claims, aliases = ancestry.decode_untrusted(event.ancestry), self._table.aliases
+        claims, aliases = ancestry.decode_untrusted(cell), self._table.aliases
         return {name and aliases.get(name, name): each for name, each in claims.items()} if aliases else claims
