@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
+from itertools import permutations
 from operator import length_hint
 from typing import Final
 
@@ -145,6 +146,15 @@ async def references_hold(state: State) -> Findings:
             state.excuse("a row has no tag, or had several")
 
 
+async def same_conflicts(state: State) -> Findings:
+    """Every device lists the same conflicts between writes, unless one ran an earlier release."""
+    listed = {device: {each.id: each for each in state.open_conflicts(device)} for device in state.mesh.members}
+    for one, other in () if state.mesh.has("upgrade") else permutations(listed, 2):
+        for each in listed[one].values():
+            if each.kind == "write" and each.id not in listed[other]:
+                yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
+
+
 async def converted_once(state: State) -> Findings:
     """A data migration applies to a value at most once."""
     for table in state.mesh.schema.tables:
@@ -280,4 +290,11 @@ QUICK: Final[tuple[Checker, ...]] = (
 )
 """These only look, and run at every sync."""
 
-CHECKERS: Final = (*QUICK, attachments_readable, check_is_clean, restart_signs_nothing, conflicts_resolve)
+CHECKERS: Final = (
+    *QUICK,
+    same_conflicts,
+    attachments_readable,
+    check_is_clean,
+    restart_signs_nothing,
+    conflicts_resolve,
+)

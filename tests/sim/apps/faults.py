@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts, resolution
 from meshnode.features.adoption.file import checkout_schema, writer
 from meshnode.features.adoption.file.row_checks import RowChecks
@@ -130,6 +131,11 @@ def start_writes_a_row() -> Patch:
 def resolving_writes_nothing() -> Patch:
     """Resolving closes a conflict about a cell without writing the chosen side."""
     return patch.object(cell_resolution, "_changes", lambda *_: [])
+
+
+def conflicts_only_at_the_loser() -> Patch:
+    """The author of a cell's winning value does not record its conflict."""
+    return _around(conflict_store, "put", lambda put, tx, each: each.ours.rank < each.theirs.rank and put(tx, each))
 
 
 def background_task_raises() -> Patch:

@@ -49,6 +49,7 @@ class Mesh:
         self.known: set[str] = set()  # the expected failures that occurred
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.members: list[Device] = []
+        self.not_upgraded = self.devices[-1:] if self.has("upgrade") else []
         self.cuts: set[frozenset[Device]] = set()
         self.synced_ms = 0  # when `wait` last succeeded on every device, or 0 if one has joined since
         self.synced_step = -1

@@ -31,8 +31,12 @@ FEATURES: Final = {
     "late_join": {"join": 2},
     "relay": {},  # the first and the last device never connect
     "dangling": {},  # the application does not enforce foreign keys
+    "upgrade": {"upgrade": 2},  # of two devices, one starts with a release that has no ancestry
 }
 """A run has about a third of these, so that each pair meets often and no run is too disturbed to check."""
+
+NEED_ANCESTRY: Final = frozenset(("backups", "repair", "late_join", "relay"))
+"""Earlier releases can lose a conflict with a store, or to a third device. `upgrade` is not combined with these."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +59,8 @@ def plan_of(seed: int, features: Sequence[str] | None = None, steps: Sequence[in
     chance = Chance(seed, "plan")
     if features is None:
         features = chance.branch("features").some(list(FEATURES), 0.3)
+        if not NEED_ANCESTRY.isdisjoint(features):
+            features = [name for name in features if name != "upgrade"]
     weights = [*ALWAYS.items(), *(each for name in features for each in FEATURES[name].items())]
     actions = [action for action, weight in weights for _ in range(weight)]
     order = chance.branch("steps")
@@ -64,6 +70,7 @@ def plan_of(seed: int, features: Sequence[str] | None = None, steps: Sequence[in
         schema=random_schema(Chance(seed, "schema")),
         features=tuple(features),
         steps=tuple(each for each in every if steps is None or each[0] in steps),
+        devices=2 if "upgrade" in features else 3,
         job_s=chance.pick((0.0002, 0.001, 0.005)),
         latency_s=chance.pick((0.001, 0.005, 0.04)),
         batch_events=chance.pick((128, 128, 1, 3)),

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from sim.apps import actions
 from sim.apps.checkers import CHECKERS
+from sim.apps.earlier_release import earlier_releases
 from sim.apps.mesh import Finding, Mesh
 from sim.apps.oracle import Unsynced, check
 from sim.apps.plan import STEPS, Plan
@@ -61,7 +62,7 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
     sandbox = Sandbox(plan)
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = Mesh(plan, sandbox, Path(folder), tell)
-        with _logged_errors(mesh):
+        with _logged_errors(mesh), earlier_releases(mesh):
             loop.run_until_complete(_run(mesh, script))
     return Outcome(plan, mesh.findings, mesh.known, mesh.happened)
 

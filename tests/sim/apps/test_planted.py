@@ -16,6 +16,7 @@ CAUGHT_BY = {
     "nothing_returns": faults.deletes_thrown_away,
     "hidden_rows_cannot_be_shown": faults.column_taken_for_unique,
     "references_hold": faults.birth_tokens_ignored,
+    "same_conflicts": faults.conflicts_only_at_the_loser,
     "converted_once": faults.versions_not_checked,
     "files_valid": faults.local_triggers_skipped,
     "attachments_readable": faults.attachments_not_announced,
