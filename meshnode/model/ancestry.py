@@ -152,7 +152,7 @@ def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
     count = ANCESTRY_RANGES
     while True:
         groups: dict[object, list[Any]] = {}
-        for column, claim in claims.items():
+        for column, claim in sorted(claims.items(), key=lambda each: (each[0] is not None, each[0])):
             others = tuple(
                 sorted((author, bounds[-2 * count :]) for author, bounds in claim.others.bounds.items() if count)
             )

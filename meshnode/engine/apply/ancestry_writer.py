@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import reduce
@@ -19,11 +20,11 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.merge.edits import latest_edits
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
-from meshnode.merge.rows import RowState
+from meshnode.merge.rows import RowState, fold
 from meshnode.model import ancestry
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, Claim, Claims, Ranges, Reading, reading_of
 from meshnode.model.conflict import SITE_OF_RANK, same_value
-from meshnode.model.event import encode_key
+from meshnode.model.event import Event, encode_key
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import lost_name
@@ -60,10 +61,13 @@ class AncestryWriter:
         self._start = start
         self._default_view = default_view
         self._periods = periods(context, tx)
-        self._unmerged: dict[tuple[int, bytes], _Unmerged] = {}
+        self._unmerged: ChainMap[tuple[int, bytes], _Unmerged] = ChainMap()
+        self._position = context.next_position
 
     def rewrite(self, changes: Sequence[LocalChange]) -> dict[int, list[LocalChange]]:
         """Return what to sign instead of each change that may not have the default ancestry, by its index."""
+        if self._position != self._context.next_position:  # all but the last page are in the store by now
+            self._position, self._unmerged = self._context.next_position, ChainMap({}, self._unmerged.maps[0])
         by_table: dict[tuple[str, str], list[int]] = {}
         for index, change in enumerate(changes):
             by_table.setdefault((change.schema, change.table), []).append(index)
@@ -82,6 +86,14 @@ class AncestryWriter:
                 if key in rows:
                     rewritten[index] = list(self._rewrite(rows[key], changes[index]))
         return rewritten
+
+    def cell_after(
+        self, entry: TableEntry, table: ReplicatedTable, earlier: Sequence[Event], change: LocalChange
+    ) -> bytes | None:
+        """Return the ancestry cell that an upsert got if these were its row's events."""
+        state = fold(None, ((each.rank, each.columns and table.accepted(each.columns)) for each in earlier)).state
+        row = _Row(entry, table, earlier[0].key_bytes, state, {each.rank for each in earlier}, {})
+        return next(self._rewrite(row, change)).ancestry
 
     def _is_only_author(self, table: ReplicatedTable) -> bool:
         run = b"" if table.merge_rules else row_heads.sole_run(self._tx, table.no)
@@ -258,5 +270,5 @@ def _following(before: Claim, claim: Claim, *, is_insert: bool) -> Claim:
 
 def _without_common_names(claims: Claims, written: Mapping[str, object]) -> Claims:
     """Make the claim of an upsert's first column the one that needs no names."""
-    common = claims[next(iter(written))]
+    common = claims[min(written)]
     return {None: common, **{name: each for name, each in claims.items() if each != common or name not in written}}

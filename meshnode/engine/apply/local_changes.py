@@ -23,6 +23,10 @@ class View(msgspec.Struct, frozen=True):
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
 
 
+API_VIEW: Final = View(sees_conflicts=True, edits=None)
+"""The view of a write through the API that names no base."""
+
+
 class LocalChange(msgspec.Struct, frozen=True, gc=False):
     """A write to one row. Only the given columns change; `columns=None` deletes the row."""
 

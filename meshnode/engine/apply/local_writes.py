@@ -12,8 +12,8 @@ import msgspec
 from meshnode.codec import cbor
 from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import Batch
+from meshnode.engine.apply.local_changes import API_VIEW, View
 from meshnode.engine.apply.local_changes import LocalChange as LocalChange
-from meshnode.engine.apply.local_changes import View
 from meshnode.engine.core.ancestry_periods import start_for_writing
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
@@ -64,7 +64,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
-    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), View(sees_conflicts=True, edits=None)))
+    timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), API_VIEW))
     if changeset or len(timed) > len(changes):  # a delete must be shown together with its annotation
         drafts = list(_draft_changeset(context, timed, store))
     else:

@@ -6,21 +6,25 @@ therefore the original, byte for byte, and does not reuse an HLC.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from meshnode.codec import cbor
+from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import Batch
+from meshnode.engine.apply.local_changes import API_VIEW, LocalChange, View
 from meshnode.engine.apply.rematerialize import Rematerializer, Shown
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import CorruptStateError, MeshError
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import LargeValue
-from meshnode.model.event import Event, KeyValue, author_event
+from meshnode.model.event import Event, KeyValue, author_event, encode_key
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.scope import Scope
+from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
@@ -42,13 +46,16 @@ def key_of(destination: ReplicatedTable, key_bytes: bytes) -> Mapping[str, KeyVa
     return key if destination.resolves(key) else None
 
 
-def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
+def reconstruct(context: Context, tx: Tx, row: Row, rank: Rank) -> Event | None:
     """Return the event of this rank, or None if it is another device's or the row no longer has all its values."""
     if context.key is None or split_clock(rank)[2] != context.site:
         return None
     values = {name: value for name, (value, _) in (row.shown or {}).items() if row.state.columns.get(name) == rank}
     booleans = {name: bool(value) if value in (0, 1) else value for name, value in values.items()}
-    for columns in (None,) if rank == row.state.tombstone else (values, booleans):
+    payloads = (None,) if rank == row.state.tombstone else (values, booleans)
+    for ancestry, columns in (
+        (cell, each) for cell in _likely_ancestry(context, tx, row, rank, values) for each in payloads
+    ):
         with suppress(MeshError):
             event = author_event(
                 context.key,
@@ -59,10 +66,27 @@ def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
                 columns=columns,
                 hlc=hlc_of_rank(rank),
                 store=LargeValue.of,
+                ancestry=ancestry,
             )
             if event.rank == rank:
                 return event
     return None
+
+
+def _likely_ancestry(
+    context: Context, tx: Tx, row: Row, rank: Rank, values: Mapping[str, Any]
+) -> Iterator[bytes | None]:
+    """Yield the ancestry cells that a write may have had: none, or one that follows from the events before it."""
+    yield None
+    start, table = periods(context, tx).start(rank), context.destination(tx, row.entry)
+    if start is None or table is None or rank == row.state.tombstone:
+        return
+    with suppress(MeshError):  # those events may be damaged too
+        logged = event_log.of_row(tx, table.no, encode_key(row.key), annotations=True)
+        earlier = [each for _, each in logged if each.rank < rank]
+        change = LocalChange(row.entry.schema, row.entry.name, row.key, values)
+        for view in (API_VIEW, View(edits=None), View()) if earlier else ():
+            yield AncestryWriter(context, tx, start, view).cell_after(row.entry, table, earlier, change)
 
 
 def replay(context: Context, tx: Tx, events: Sequence[Event]) -> None:
@@ -75,7 +99,9 @@ def restore_own_events(context: Context, keys: Sequence[tuple[int, bytes]]) -> N
     """Put the lost own events of these rows back into the log; rows are given by table number and key bytes."""
     with context.transaction() as tx:
         found = filter(None, (_load(context, tx, *key) for key in dict.fromkeys(keys)))
-        events = [event for row in found for rank in row.state.ranks() if (event := reconstruct(context, row, rank))]
+        events = [
+            event for row in found for rank in row.state.ranks() if (event := reconstruct(context, tx, row, rank))
+        ]
         replay(context, tx, sorted(events, key=lambda event: event.rank))
 
 

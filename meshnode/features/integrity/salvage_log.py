@@ -42,9 +42,11 @@ class LogSalvage:
         """Fill the log and the row clocks."""
         self._tx.execute("CREATE TEMP TABLE meshnode_salvaged (rank BLOB PRIMARY KEY, event BLOB)")
         self._read_events()
-        for row, _ in self._rows():
-            self._reconstruct_own(row)
+        self._reconstruct_own()
         self._replay()
+        if self._tally.own_missing:  # an event's ancestry can be worked out only now that the earlier ones are back
+            self._reconstruct_own()
+            self._replay()
         self._tx.execute("DROP TABLE temp.meshnode_salvaged")
         for row, stored in self._rows():
             # Stored clocks also cover evicted and lost events. Without their values they would block the refetch.
@@ -93,13 +95,14 @@ class LogSalvage:
     def _is_plausible(self, rank: Rank) -> bool:
         return self._context.membership.key_of(split_clock(rank)[2]) is not None
 
-    def _reconstruct_own(self, row: Row) -> None:
-        for rank in sorted(row.state.ranks()):
+    def _reconstruct_own(self) -> None:
+        self._tally.own_missing = 0
+        for row, rank in ((each, rank) for each, _ in self._rows() for rank in each.state.ranks()):
             if split_clock(rank)[2] != self._context.site or "meshnode_log" not in self._source.damaged:
                 continue
             if self._tx.execute("SELECT 1 FROM meshnode_salvaged WHERE rank = ?", (rank,)).fetchall():
                 continue
-            if event := reconstruct(self._context, row, rank):
+            if event := reconstruct(self._context, self._tx, row, rank):
                 self._tally.reconstructed += self._stage(event)
             else:
                 self._tally.own_missing += 1

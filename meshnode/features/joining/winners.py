@@ -141,6 +141,8 @@ class _TableWinners:
     def _logged(self, position: int) -> Columns:
         event = event_log.read_row(self._tx, position)
         assert event is not None
+        if event.is_annotation:
+            return {}  # its conflict keeps any value that it carries
         if event.columns is None or self._table is None:
             return event.columns
         return with_current_names(event.columns, self._table.aliases)

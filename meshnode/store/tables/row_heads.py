@@ -51,7 +51,8 @@ def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, set[Rank]]
         return {}
     found = {}
     for chunk in chunks(keys):
-        sql = f"SELECT key, ranks FROM meshnode_heads WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})"  # noqa: S608
+        marks = ",".join("?" * len(chunk))
+        sql = f"SELECT key, CAST(ranks AS BLOB) FROM meshnode_heads WHERE table_no = ? AND key IN ({marks})"  # noqa: S608
         found.update({key: _unpack(packed) for key, packed in tx.execute(sql, (table_no, *chunk))})
     return found
 
@@ -63,7 +64,7 @@ def get(tx: Tx, table_no: int, key: bytes) -> set[Rank]:
 
 def between(tx: Tx, after: tuple[int, bytes], last: tuple[int, bytes]) -> Iterator[Rank]:
     """Yield what `get` returns for a range of rows, given by table number and key."""
-    sql = "SELECT ranks FROM meshnode_heads WHERE (table_no, key) > (?, ?) AND (table_no, key) <= (?, ?)"
+    sql = "SELECT CAST(ranks AS BLOB) FROM meshnode_heads WHERE (table_no, key) > (?, ?) AND (table_no, key) <= (?, ?)"
     return (rank for (packed,) in tx.execute(sql, (*after, *last)) for rank in _unpack(packed))
 
 

@@ -1,6 +1,11 @@
 """Every device lists the same conflicts, and a decision on one ends them on all."""
 
+import asyncio
+import sqlite3
+from contextlib import closing
+
 import pytest
+from support.verbs import done
 
 from meshnode.testing import LocalMesh
 
@@ -83,3 +88,16 @@ async def test_a_conflict_returns_if_the_write_that_ended_it_is_revoked(mesh):
 
     await a.retire("c", at_ms=receipt.hlc[0] - 1)
     assert [each.id for each in await a.conflicts()] == [conflict.id]
+
+
+@pytest.mark.parametrize("more_damage", ["", "UPDATE meshnode_meta SET value = 'x' WHERE name = 'next_change'"])
+async def test_a_repair_reconstructs_an_unsent_write_with_its_ancestry(mesh, more_damage):
+    _, b, _ = mesh
+    await mesh.partition()
+    await b.put("notes", KEY, {"title": "unsent"})
+    await b.close()
+    with closing(sqlite3.connect(b.home.database_path)) as db:
+        db.executescript(f"UPDATE meshnode_log SET event = x'00' WHERE position = 2; {more_damage}")
+    await asyncio.to_thread(done, b.home.path, "check", "--repair")
+    await mesh.restart(b)
+    assert (await listed(mesh), await titles(mesh)) == ([], {"unsent"})
