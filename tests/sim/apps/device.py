@@ -22,7 +22,7 @@ UNIX_EPOCH_JULIAN_DAY = 2440587.5
 
 class Device:
     def __init__(self, sandbox: Sandbox, folder: Path, number: int) -> None:
-        self.number, self.name, self.port = number, "abcd"[number], FIRST_PORT + number
+        self.number, self.name, self.port = number, "abcde"[number], FIRST_PORT + number
         self.folder = folder / self.name
         self.home, self.file = self.folder / "home", self.folder / "app.db"
         self.backup = folder / f"{self.name}.backup"

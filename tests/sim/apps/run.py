@@ -62,7 +62,7 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
     sandbox = Sandbox(plan)
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = Mesh(plan, sandbox, Path(folder), tell)
-        with _logged_errors(mesh), earlier_releases(mesh):
+        with logged_errors(mesh), earlier_releases(mesh):
             loop.run_until_complete(_run(mesh, script))
     return Outcome(plan, mesh.findings, mesh.known, mesh.happened)
 
@@ -87,7 +87,7 @@ async def _run(mesh: Mesh, script: Script) -> None:
 
 
 @contextmanager
-def _logged_errors(mesh: Mesh) -> Iterator[None]:
+def logged_errors(mesh: Mesh) -> Iterator[None]:
     """Trace the nodes' warnings, and count each logged error as a finding."""
 
     class Handler(logging.Handler):
