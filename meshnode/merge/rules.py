@@ -10,6 +10,7 @@ from meshnode.limits import MERGE_CHARACTERS
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.json_text import merge_json, merge_set
 from meshnode.merge.text import merge_text
+from meshnode.model.blobs import reference_in
 from meshnode.model.event import Scalar
 from meshnode.model.schema_records import MergeRule
 
@@ -39,6 +40,8 @@ def merge_values(rule: MergeRule, ancestor: Scalar, edit: Scalar, winner: Scalar
     if not (isinstance(ancestor, str | None) and isinstance(edit, str) and isinstance(winner, str)):
         return CONFLICT
     texts = (ancestor or "", edit, winner)
+    if any(map(reference_in, texts)):  # the description of an attachment
+        return CONFLICT
     try:
         return CONFLICT if max(map(len, texts)) > MERGE_CHARACTERS else _TEXT_MERGES[rule](*texts)
     except UnmergeableError:

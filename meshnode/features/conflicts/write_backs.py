@@ -35,7 +35,7 @@ from meshnode.merge.edits import CellHistory
 from meshnode.merge.heads import Write
 from meshnode.merge.rules import CONFLICT, Conflict, merge_values
 from meshnode.model.ancestry import Periods
-from meshnode.model.blobs import LargeValue, reference_in
+from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell, Scalar
 from meshnode.model.schema_records import MergeRule
@@ -51,9 +51,7 @@ from meshnode.store.tables.merge_queue import QueuedRow
 from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.whole_rows import WholeRows
 
-EDITORS_FIRST_MS: Final = (
-    3_000  # other devices wait this long, so that a large mesh does not write each merge many times
-)
+EDITORS_FIRST_MS: Final = 3_000  # other devices wait, so that a large mesh does not write each merge many times
 RETRY_MS: Final = 1_000
 _PAGE_ROWS: Final = 64
 _PAGE_BYTES: Final = 16 * MIB
@@ -208,9 +206,9 @@ def _apply(plan: _Plan, rule: MergeRule, edits: Sequence[tuple[Cell, Cell]], win
 
 
 def _loaded(plan: _Plan, cell: Cell) -> Scalar | Conflict:
-    """Return a cell's value. Missing content cannot be merged, and neither can the description of an attachment."""
+    """Return a cell's value. Missing content cannot be merged."""
     value = plan.content.get(cell, cell) if isinstance(cell, LargeValue) else cell
-    return CONFLICT if isinstance(value, LargeValue) or reference_in(value) else value
+    return CONFLICT if isinstance(value, LargeValue) else value
 
 
 def _carry_out(context: Context, tx: Tx, plans: Sequence[_Plan], delay_ms: int) -> None:

@@ -21,6 +21,7 @@ from meshnode.features.tables.keys import named_key
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.rule_edits import CellEdit, RuleEdits
 from meshnode.features.tables.unseen_writes import UnseenWrites
 from meshnode.features.tables.where import Condition
 from meshnode.merge.rows import RowState
@@ -93,6 +94,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[Write]) -> list[Event]
     """
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
+    changes = [each for each in changes if each.columns or each.view is None]  # a later edit may have taken its cells
     events = write_changes(context, tx, changes, changeset=True) if changes else []
     plan.unseen.record()
     return events
@@ -152,6 +154,7 @@ class _Plan:
         self._context = context
         self._tx = tx
         self._tables: dict[tuple[str, str], tuple[ReplicatedTable, queries.Table]] = {}
+        self._rule_edits = RuleEdits()
         self._rows: dict[tuple[int, bytes], _Planned] = {}
 
     def changes(self, write: Write) -> list[LocalChange]:
@@ -165,6 +168,8 @@ class _Plan:
             return [change]  # the engine reports the invalid key
         at = (destination.no, cbor.encode(key))
         before = self._rows[at] if at in self._rows else _stored(table, key, write.row_type)
+        if write.base is None:
+            self._rule_edits.overwrite(at, change.columns)
         if write.intent is Intent.DELETE:
             self._rows[at] = _Planned(None)
             return [change]
@@ -211,28 +216,34 @@ class _Plan:
         }
         if not columns:
             return []
-        stale: list[str] = []
+        stale: dict[str, Scalar] = {}
+        ruled: list[str] = []
         if before.row is None or before.dead is not None:
             tombstone = None if stored is None or at in self._rows else stored.state.tombstone
             if stored is None or tombstone is None or tombstone[SITE_OF_RANK] == self._context.site:
                 raise no_row_to_edit(table.destination.text, change.key)
             self.unseen.add_delete(table, stored)
-            stale += stored.state.cleared(columns)
+            stale = {name: base.get(name) for name in stored.state.cleared(columns)}
             change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
         else:
+            ruled = [name for name in columns if name in merged and name in base]
+            for name in ruled:
+                current = before.row.columns.get(name) if _differs(before.row, name, base[name], write) else base[name]
+                edit = CellEdit(base[name], columns[name], current, columns)
+                stale |= self._rule_edits.apply(at, name, table.destination.merge_rules[name], edit)
             self._rows[at] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
-            written = (name for name in columns if name in stored.state.columns)
-            changed = [name for name in written if _differs(stored.row, name, base.get(name), write)]
+            written = (
+                name for name in columns if name in stored.state.columns and (name in stale or name not in ruled)
+            )
+            seen = {**base, **stale}
+            changed = [name for name in written if _differs(stored.row, name, seen.get(name), write)]
             self.unseen.add_cells(table, stored, [name for name in changed if name in table.destination.listed_columns])
-            stale += [
-                name
-                for name in changed
-                if name in merged or stored.state.columns[name][SITE_OF_RANK] != self._context.site
-            ]
+            by_others = (name for name in changed if stored.state.columns[name][SITE_OF_RANK] != self._context.site)
+            stale |= {name: seen.get(name) for name in by_others}
         self._context.pending.stale_edits += not merged.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
-        return [replace(change, columns=columns, view=View({name: base.get(name) for name in stale}, edits=None))]
+        return [replace(change, columns=columns, view=View(stale, edits=None))]
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:
