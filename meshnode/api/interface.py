@@ -14,6 +14,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Se
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec import UNSET
+
 from meshnode.api.operation import Operation, declared_in, operation
 from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
@@ -483,8 +485,12 @@ class Operations:
         """
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError))
-    async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+    async def resolve_conflict(
+        self, conflict_id: str, *, prefer: str | None = None, value: Value = UNSET
+    ) -> ConflictReceipt:
         """Resolve a conflict in favor of the device `prefer`, writing its value again if it is not the current one.
+
+        For a conflict about one column, pass `value` instead of `prefer` to write your own, which may be null.
 
         `conflict_id` may also be a content ID. Between origins, this prefers that device's version to all current ones,
         on this device only, and changes no row. Raises UsageError if that device has no value in the conflict, or if

@@ -80,10 +80,13 @@ def request_struct(operation: Operation) -> type[Arguments]:
 
 
 def request_body(operation: Operation, *args: Any, **kwargs: Any) -> bytes:
-    """Encode the arguments of a call, omitting those that are None."""
+    """Encode the arguments of a call, omitting those that are None, or unset where None is a value."""
     bound = inspect.signature(operation.declaration).bind(None, *args, **kwargs)
     bound.apply_defaults()
-    fields = {_FIELD_NAMES.get(name, name): value for name, value in bound.arguments.items() if value is not None}
+    absent = {name: each.default for name, each in bound.signature.parameters.items() if each.default is msgspec.UNSET}
+    fields = {
+        _FIELD_NAMES.get(name, name): each for name, each in bound.arguments.items() if each is not absent.get(name)
+    }
     return to_json({name: _json_value(value) for name, value in fields.items()}).encode()
 
 

@@ -43,6 +43,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     detail: str = ""  # why an adopted file or a typed table does not show the row
     content_id: str = ""  # the values of the key, without any origin, as text
     preferred: str | None = None  # in a resolved conflict between origins: the chosen site
+    ancestor: SideView | None = None  # the latest value in this device's log that both sides started from
 
     @property
     def value(self) -> Value:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.json_values import validate_values
@@ -14,13 +17,15 @@ from meshnode.api.views.conflicts import ConflictView, SideView, VersionView
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.errors import NotFoundError
+from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import FileConflict, Version
 from meshnode.features.conflicts import versions
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
+from meshnode.merge.edits import CellHistory
 from meshnode.merge.rows import RowState
+from meshnode.model.ancestry import Periods
 from meshnode.model.conflict import EVENT_ID_OF_RANK, Side, Status, same_value
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
@@ -31,12 +36,14 @@ from meshnode.model.tokens import without_internal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.blobs import large_values
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import pending_rows, queries, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.value_lookup import load_side, lookup_values
 from meshnode.store.tables.whole_rows import WholeRows
 
@@ -148,18 +155,45 @@ def content_id_of(conflict: Conflict | FileConflict) -> str:
 def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict]) -> list[ConflictView]:
     names = {each.site: each.name for each in named_sites(tx, membership.members())} if found else {}
     sites, tables, budget = SiteNumbers(), TableNumbers(), _SizeBudget()
-    return [
+    views = [
         _view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, budget)
         if isinstance(each, Conflict)
         else _file_view(tx, each, names, tables.numbered(tx, each.row[0]).text, budget)
         for each in found
     ]
+    for at, each in enumerate(found):  # last, because the sides have the first claim on the budget
+        if isinstance(each, Conflict) and (ancestor := _ancestor(tx, sites, each)):
+            side, left_out = _load_side(tx, sites, ancestor, each, budget)
+            views[at] = replace(views[at], ancestor=_side(side, names, left_out=left_out))
+    return views
+
+
+def _ancestor(tx: Tx, sites: SiteNumbers, found: Conflict) -> Side | None:
+    """Return the write from which both sides of a conflict started, without its value, if their ancestry tells."""
+    if found.column is None or not found.derived:
+        return None
+    with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the conflict
+        table = open_replicated_table(tx, TableNumbers().numbered(tx, found.table_no))
+        state = row_states.get(tx, found.table_no, found.key_bytes)
+        if isinstance(table, str) or state is None:
+            return None
+        heads = HeadReader(tx, sites, table, Periods(schema_records.announcements(tx))).of_history(
+            found.key_bytes, state
+        )
+        sides = [each for each in heads.writes if each.rank in (found.ours.rank, found.theirs.rank)]
+        if len(sides) > 1 and (write := CellHistory(heads, found.column).common_ancestor(*sides)):
+            return Side(write.rank, None, kept=False)
+    return None
 
 
 def _complete_prefix(page: list[ConflictView]) -> list[ConflictView]:
     """Cut a page before the first truncated conflict. It starts the next page, where it always fits."""
-    lacks = (at for at, each in enumerate(page) if at and (each.ours.left_out or each.theirs.left_out or not each.key))
+    lacks = (at for at, each in enumerate(page) if at and _is_truncated(each))
     return page[: next(lacks, len(page))]
+
+
+def _is_truncated(view: ConflictView) -> bool:
+    return not view.key or any(side and side.left_out for side in (view.ours, view.theirs, view.ancestor))
 
 
 class _SizeBudget:

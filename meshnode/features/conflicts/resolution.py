@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
@@ -42,15 +42,19 @@ class Resolved:
     event: Event | None
 
 
-def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
-    """Make this site's value current and mark the conflict as resolved."""
+Choice: TypeAlias = bytes | dict[str, Cell]
+"""The site whose side is preferred, or the conflict's column with a value of the caller's own."""
+
+
+def resolve(context: Context, conflict_id: bytes, choice: Choice) -> Resolved:
+    """Make the chosen value current and mark the conflict as resolved."""
 
     def work(tx: Tx) -> Resolved:
-        conflict, preferred = preferred_side(context, tx, conflict_id, site)
-        changes = _changes(context, tx, conflict, preferred)
+        conflict, wanted = chosen_cells(context, tx, conflict_id, choice)
+        changes = _changes(context, tx, conflict, wanted)
         signed = settling(context, tx, conflict, changes)
         events = write_changes(context, tx, signed, changeset=True) if signed else []
-        mark_resolved(tx, conflict, site)
+        mark_resolved(tx, conflict, choice)
         return Resolved(conflict.id, events[-1] if changes else None)
 
     return context.transact(work)
@@ -67,9 +71,18 @@ def settling(context: Context, tx: Tx, conflict: Conflict, changes: Sequence[Loc
     return [replace(each, view=View(settles=frozenset([conflict.id]))) for each in changes]
 
 
-def preferred_side(context: Context, tx: Tx, conflict_id: bytes, site: bytes) -> tuple[Conflict, Side]:
-    """Return an unfinished conflict and this site's side of it, with its value."""
+def chosen_cells(
+    context: Context, tx: Tx, conflict_id: bytes, choice: Choice
+) -> tuple[Conflict, dict[str, Cell] | None]:
+    """Return an unfinished conflict and the cells that a choice asks for, or None for a delete."""
     conflict = _unfinished(tx, conflict_id)
+    if isinstance(choice, dict):
+        return conflict, choice
+    return conflict, _written_cells(context, tx, conflict, _preferred_side(context, tx, conflict, choice))
+
+
+def _preferred_side(context: Context, tx: Tx, conflict: Conflict, site: bytes) -> Side:
+    """Return a site's side of a conflict, with its value."""
     # If one site wrote both, the loser comes first.
     side = next((each for each in (conflict.ours, conflict.theirs) if each.site == site), None)
     if side is None:
@@ -80,10 +93,10 @@ def preferred_side(context: Context, tx: Tx, conflict_id: bytes, site: bytes) ->
             f"the value from {short_text(site)} is no longer in the log, or its content has not arrived: write "
             "the row directly"
         )
-    return conflict, preferred
+    return preferred
 
 
-def written_cells(context: Context, tx: Tx, conflict: Conflict, side: Side) -> dict[str, Cell] | None:
+def _written_cells(context: Context, tx: Tx, conflict: Conflict, side: Side) -> dict[str, Cell] | None:
     """Return the cells that one side wrote, or None for a delete."""
     if conflict.column is None:
         return side.value if isinstance(side.value, dict) else None
@@ -93,9 +106,10 @@ def written_cells(context: Context, tx: Tx, conflict: Conflict, side: Side) -> d
     return {conflict.column: side.value, **parent}
 
 
-def mark_resolved(tx: Tx, conflict: Conflict, site: bytes) -> None:
-    """Close a conflict in this site's favor."""
-    conflict_store.resolve(tx, conflict.id, f"what {short_text(site)} wrote was preferred here")
+def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:
+    """Close a conflict, and record the choice."""
+    chosen = "another value" if isinstance(choice, dict) else f"what {short_text(choice)} wrote"
+    conflict_store.resolve(tx, conflict.id, f"{chosen} was preferred here")
 
 
 def not_a_party(site: bytes, one: bytes, other: bytes) -> UsageError:
@@ -121,12 +135,11 @@ def _unfinished(tx: Tx, conflict_id: bytes) -> Conflict:
     return found
 
 
-def _changes(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> list[LocalChange]:
-    """Return the writes that make the preferred side current, with the rest of the row if a delete took it."""
+def _changes(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, Cell] | None) -> list[LocalChange]:
+    """Return the writes that make the wanted cells current, with the rest of the row if a delete took it."""
     entry = context.tables.numbered(tx, conflict.table_no)
     key: Any = cbor.decode_untrusted(conflict.key_bytes)
     state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
-    wanted = written_cells(context, tx, conflict, preferred)
     if wanted is None:
         return [LocalChange(entry.schema, entry.name, key, None)] if state.exists else []
     _, table = require_table(context, tx, entry.schema, entry.name)

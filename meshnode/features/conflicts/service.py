@@ -5,9 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import Value, Values
 from meshnode.api.views.conflicts import ConflictReceipt
+from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
@@ -16,6 +20,7 @@ from meshnode.features.adoption import file_conflicts, resolution
 from meshnode.features.adoption.file_conflicts import FileConflict
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync import base_rows, store_rows
 from meshnode.features.adoption.sync.base_rows import Hidden
 from meshnode.features.adoption.sync.bindings import read_binding
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -28,13 +33,13 @@ from meshnode.features.conflicts.conflict_queries import (
     visible_side,
 )
 from meshnode.features.conflicts.resolution import (
+    Choice,
     acknowledge,
+    chosen_cells,
     mark_resolved,
     not_a_party,
-    preferred_side,
     resolve,
     settling,
-    written_cells,
 )
 from meshnode.model.conflict import ID_BYTES, Status, same_value
 from meshnode.model.event import Event
@@ -47,6 +52,7 @@ from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import queries, row_states, whole_rows
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side
 
 _ID_DIGITS: Final = 8  # shortest accepted ID prefix
@@ -57,25 +63,32 @@ class ConflictService:
         self._runtime = runtime
         self._adoption = adoption
 
-    async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+    async def resolve_conflict(
+        self, conflict_id: str, *, prefer: str | None = None, value: Value = UNSET
+    ) -> ConflictReceipt:
+        if (prefer is None) is (value is UNSET):
+            raise UsageError("to resolve a conflict, give either `prefer` or `value`")
         named = await self._runtime.storage.read(lambda tx: _find_by_any_id(tx, conflict_id))
-        if isinstance(named, FileConflict) and named.detail.kind == versions.KIND:
+        if prefer is not None and isinstance(named, FileConflict) and named.detail.kind == versions.KIND:
             return await self._runtime.write(lambda engine: _choose_origin(engine.context, named, prefer))
 
-        def find(context: Context, tx: Tx) -> tuple[Conflict | FileConflict, bytes, bool]:
+        def find(context: Context, tx: Tx) -> tuple[Conflict | FileConflict, Choice, bool]:
             found = _find_conflict(tx, named.id.hex())
             on_row = isinstance(found, Conflict) and found.table_no in context.adopted and _needs_file(tx, found)
+            if prefer is None:
+                return found, _own_choice(found, value), on_row
             return found, find_site(prefer, _sites(tx, context.membership, found)), on_row
 
-        found, site, on_adopted_row = await self._runtime.storage.transact(find)
+        found, choice, on_adopted_row = await self._runtime.storage.transact(find)
         if isinstance(found, FileConflict):
-            event = await self._adoption.run_for_table(found.row[0], partial(_resolve_in_file, found.id, site))
+            event = await self._adoption.run_for_table(found.row[0], partial(_resolve_in_file, found.id, choice))
         elif on_adopted_row:
-            event = await self._adoption.run_for_table(found.table_no, partial(_resolve_adopted_row, found.id, site))
+            event = await self._adoption.run_for_table(found.table_no, partial(_resolve_adopted_row, found.id, choice))
         else:
-            event = (await self._runtime.write(lambda engine: resolve(engine.context, found.id, site))).event
+            event = (await self._runtime.write(lambda engine: resolve(engine.context, found.id, choice))).event
         event_id = None if event is None else event.event_id.hex()
-        return await self._runtime.storage.read(lambda tx: _receipt(tx, found.id, site_text(site), event_id))
+        preferred = None if isinstance(choice, dict) else site_text(choice)
+        return await self._runtime.storage.read(lambda tx: _receipt(tx, found.id, preferred, event_id))
 
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
         def decide(engine: Engine) -> ConflictReceipt:
@@ -95,6 +108,30 @@ class ConflictService:
         return await self._runtime.write(decide)
 
 
+def _own_choice(conflict: Conflict | FileConflict, value: Value) -> Choice:
+    if isinstance(conflict, Conflict):
+        column = conflict.column
+    else:
+        column = conflict.detail.column if conflict.detail.kind == file_conflicts.VALUE else None
+    if column is None:
+        raise UsageError("this conflict is about a whole row, so a value cannot resolve it: prefer a device instead")
+    return validate_values({column: value})
+
+
+def _write_own_choice(
+    workspace: Workspace, row: RowId, cells: Values, deleted_row: Values | None = None
+) -> list[LocalChange]:
+    """Return the changes that write the caller's value. Raises UsageError if the file could not show it."""
+    table, changes = workspace.tables[row[0]], resolution.write_version(workspace, row, cells, deleted_row)
+    stored, base = store_rows.load(workspace.tx, table, row[1]), base_rows.get(workspace.tx, row)
+    values = {**(base.own if base else {}), **(stored.values if stored else {})}
+    for change in changes:
+        values.update(change.columns or {})
+    if changes and (problem := table.checks.problem(values)):
+        raise UsageError(f"table {table.text!r} refuses this value: {problem}")
+    return changes
+
+
 def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> ConflictReceipt:
     with context.transaction() as tx:
         entry = context.tables.numbered(tx, conflict.row[0])
@@ -105,14 +142,19 @@ def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> Con
         return replace(receipt, status=Status.RESOLVED.value, content_id=content_id_of(conflict))
 
 
-def _resolve_in_file(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
+def _resolve_in_file(conflict_id: bytes, choice: Choice, workspace: Workspace, _session: Session) -> Event | None:
     found = _find_conflict(workspace.tx, conflict_id.hex())
     assert isinstance(found, FileConflict)
     _check_open(found)
+    if isinstance(choice, dict):
+        changes = _write_own_choice(workspace, found.row, choice, found.detail.deleted_row)
+        view = View(settles=file_conflicts.repeated_by(workspace.tx, found))
+        file_conflicts.set_status(workspace.tx, found.id, Status.RESOLVED)
+        return resolution.sign_now(workspace, [replace(each, view=view) for each in changes])
     first, second = found.detail.first.site, found.detail.second.site
-    if site not in (first, second):
-        raise not_a_party(site, first, second)
-    prefer_first = site == first
+    if choice not in (first, second):
+        raise not_a_party(choice, first, second)
+    prefer_first = choice == first
     if first == second and found.detail.kind == file_conflicts.VALUE:  # one device wrote both: take the one that lost
         prefer_first = not _has_first_won(workspace.tx, found)
     return resolution.resolve(workspace, found, prefer_first=prefer_first)
@@ -134,13 +176,16 @@ def _needs_file(tx: Tx, conflict: Conflict) -> bool:
     return conflict.column in read_binding(tx, conflict.table_no).renamed.values()
 
 
-def _resolve_adopted_row(conflict_id: bytes, site: bytes, workspace: Workspace, _session: Session) -> Event | None:
+def _resolve_adopted_row(conflict_id: bytes, choice: Choice, workspace: Workspace, _session: Session) -> Event | None:
     """Resolve as the file has the row: whole, even if a delete took it, and under its columns' present names."""
-    conflict, preferred = preferred_side(workspace.context, workspace.tx, conflict_id, site)
-    cells = written_cells(workspace.context, workspace.tx, conflict, preferred)
-    changes = resolution.write_version(workspace, (conflict.table_no, conflict.key_bytes), cells)
+    conflict, cells = chosen_cells(workspace.context, workspace.tx, conflict_id, choice)
+    row = conflict.table_no, conflict.key_bytes
+    if isinstance(choice, dict):
+        changes = _write_own_choice(workspace, row, choice)
+    else:
+        changes = resolution.write_version(workspace, row, cells)
     event = resolution.sign_now(workspace, settling(workspace.context, workspace.tx, conflict, changes))
-    mark_resolved(workspace.tx, conflict, site)
+    mark_resolved(workspace.tx, conflict, choice)
     return event if changes else None
 
 

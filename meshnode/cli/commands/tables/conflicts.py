@@ -1,13 +1,12 @@
-"""List and resolve conflicts: concurrent writes to one cell by this device and another.
+"""List and resolve conflicts: concurrent writes to one cell that no merge rule has combined.
 
-The later write wins immediately, and both authors keep both values. A conflict is only `possible` if acknowledgements
-do not show whether the other device had seen our write. A conflict between a delete and a write concerns the whole row
-and has no column. `when` is the time of the later write.
+The later write wins immediately, and every device keeps both values. With an older release in the mesh, only the two
+authors do, and a conflict is `possible` if acknowledgements are inconclusive. A conflict between a delete and a write
+concerns the whole row and has no column. `when` is the time of the later write.
 
-`conflicts resolve ID --prefer SITE` writes that device's value again, which also resolves the conflict for the other
-author. If the value is already current, nothing is written, and the other author's conflict stays open until it is
-resolved there or the cell is written. `conflicts acknowledge ID` keeps the current value. An ID can be shortened to
-eight digits.
+`conflicts resolve ID --prefer SITE` chooses that device's value, and `--value JSON` one of your own. Both end the
+conflict on every device. `conflicts acknowledge ID` keeps the current value, and dismisses the conflict here. An ID can
+be shortened to eight digits.
 
 An adopted file also has a conflict for each row that it hides to keep its constraints. Preferring the device that wrote
 the row brings it back.
@@ -21,6 +20,7 @@ from __future__ import annotations
 import argparse
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.api.json_values import parse_value
 from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
 from meshnode.cli import connect
 from meshnode.cli.app_hints import with_app
@@ -32,8 +32,8 @@ from meshnode.model.formatting import time_text
 _SHORT = 8  # digits of a conflict or site id in table output
 _VALUE_CHARACTERS = 40
 _NOTHING_WRITTEN = (
-    "That value was already current, so nothing was written. The conflict stays open on the other device until it is "
-    "resolved there or the cell is written again."
+    "That value was already current, so the row is unchanged. If the mesh has a device with an older release, "
+    "resolve the conflict on the other author's device too."
 )
 
 
@@ -50,15 +50,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     actions = parser.add_subparsers(dest="action", metavar="resolve|acknowledge")
     resolving = actions.add_parser(
-        "resolve", description="Choose one device's value. It is written again unless it is already current."
+        "resolve", description="Choose one device's value, or your own. It is written unless it is already current."
     )
     resolving.add_argument("id", metavar="ID", help="the conflict id, its first eight digits, or a content id")
-    resolving.add_argument(
-        "--prefer",
-        required=True,
-        metavar="SITE|NAME",
-        help="the device whose value to keep: name, site id or short id",
+    choice = resolving.add_mutually_exclusive_group(required=True)
+    choice.add_argument(
+        "--prefer", metavar="SITE|NAME", help="the device whose value to keep: name, site id or short id"
     )
+    choice.add_argument("--value", metavar="JSON", help="a value of your own, such as 12, null or '\"some text\"'")
     acknowledging = actions.add_parser(
         "acknowledge", description="Dismiss a conflict and keep the current value. It is not reported again."
     )
@@ -107,9 +106,18 @@ async def _list(options: argparse.Namespace) -> list[ConflictView]:
 
 async def _decide(options: argparse.Namespace) -> ConflictReceipt:
     async with connect.open_for_writing(options, f"conflicts {options.action}") as operations:
+        if options.action == "resolve" and options.value is not None:
+            return await operations.resolve_conflict(options.id, value=_own_value(options.value))
         if options.action == "resolve":
             return await operations.resolve_conflict(options.id, prefer=options.prefer)
         return await operations.acknowledge_conflict(options.id)
+
+
+def _own_value(text: str) -> object:
+    try:
+        return parse_value(text)
+    except UsageError as error:
+        raise UsageError(f"--value takes a JSON value, with text in double quotes: {error}") from error
 
 
 def _row(conflict: ConflictView) -> dict[str, object]:
