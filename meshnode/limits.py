@@ -200,6 +200,7 @@ WIFI_POLL_S = 10.0  # polling interval for the current Wi-Fi network while no ad
 
 # Merge rules. Edits past one of these limits are a conflict.
 MERGE_CHARACTERS = 8 * MIB  # per version of a value
-INLINE_MERGE_CHARACTERS: Final = 32 * KIB  # a longer value is not merged on the writer thread
 MERGE_STEPS = 2_000_000  # lines and words visited in one text merge, which keeps it under a second
 MERGE_JSON_ITEMS = 100_000  # commas and opening brackets per version of a value
+
+INLINE_MERGE_CHARACTERS = 32 * KIB  # a longer value is merged off the writer thread

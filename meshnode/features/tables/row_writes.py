@@ -15,6 +15,7 @@ from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import View
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError
 from meshnode.features.tables.keys import named_key
@@ -227,10 +228,14 @@ class _Plan:
             change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
         else:
             ruled = [name for name in columns if name in merged and name in base]
+            conflicts = conflict_store.derived(self._tx, at[0], stored.key_bytes) if ruled and stored else []
+            forked = {each.column for each in conflicts}
             for name in ruled:
                 current = before.row.columns.get(name) if _differs(before.row, name, base[name], write) else base[name]
                 edit = CellEdit(base[name], columns[name], current, columns)
-                stale |= self._rule_edits.apply(at, name, table.destination.merge_rules[name], edit)
+                stale |= self._rule_edits.apply(
+                    at, name, table.destination.merge_rules[name], edit, is_forked=name in forked
+                )
             self._rows[at] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
             written = (

@@ -29,7 +29,7 @@ class RuleEdits:
     def __init__(self) -> None:
         self._edits: dict[RowId, dict[str, CellEdit]] = {}
 
-    def apply(self, row: RowId, name: str, rule: MergeRule, edit: CellEdit) -> dict[str, Scalar]:
+    def apply(self, row: RowId, name: str, rule: MergeRule, edit: CellEdit, *, is_forked: bool) -> dict[str, Scalar]:
         """Put the merged value into the edit's columns. If there is none, return the base that it is stale with."""
         edits = self._edits.setdefault(row, {})
         if earlier := edits.get(name):
@@ -38,7 +38,9 @@ class RuleEdits:
             edit = earlier._replace(value=edit.value if both is CONFLICT else both, columns=edit.columns)
         edits[name], values = edit, (edit.base, edit.value, edit.current)
         is_long = any(isinstance(each, str) and len(each) > INLINE_MERGE_CHARACTERS for each in values)
-        merged = CONFLICT if is_long and edit.base != edit.current else merge_values(rule, *values)
+        # The base may have a losing edit that this one undoes. Only sums can be merged in any order.
+        must_wait = is_long or (is_forked and rule is not MergeRule.SUM)
+        merged = CONFLICT if must_wait and edit.base != edit.current else merge_values(rule, *values)
         edit.columns[name] = edit.value if merged is CONFLICT else merged
         return {name: edit.base} if merged is CONFLICT else {}
 
