@@ -6,8 +6,10 @@ import asyncio
 import itertools
 import sqlite3
 from collections import defaultdict
+from contextlib import closing
 from dataclasses import dataclass, field
 
+from meshnode import open_database
 from sim.apps.device import Device
 from sim.apps.mesh import WAIT_S, Mesh
 
@@ -46,14 +48,18 @@ class RuleMesh(Mesh):
         self.members.append(device)
 
     async def create(self, rules=RULES, constraint="") -> None:
-        """Create the table on every device. A constraint needs adopted files."""
+        """Create the table on every device."""
         columns = ", ".join(map(" ".join, COLUMNS.items()))
+        sql = f"CREATE TABLE {TABLE} (id TEXT PRIMARY KEY, {columns} {constraint})"
         for device in self.members:
+            self.cut(device)  # or it would get the table without the constraint
             if self.has("adopted"):
-                await self.sql(device, f"CREATE TABLE {TABLE} (id TEXT PRIMARY KEY, {columns} {constraint})")
+                await self.sql(device, sql)
                 await device.adopt()
             else:
-                await device.node.add_table(TABLE, {"id": "TEXT"}, COLUMNS)
+                with closing(open_database(device.home)) as db:
+                    db.execute(sql)
+                await device.node.add_table(TABLE, {}, {})
         if rules:
             await self.members[0].node.alter_table(TABLE, merge=rules)
 
