@@ -31,11 +31,11 @@ async def check(mesh: RuleMesh) -> None:
     for device in mesh.members:
         await mesh.wait_on(device)
         after_wait.append(await mesh.notes(device))
-    events = [await _events(device) for device in mesh.members]
+    waited_ms = mesh.now_ms
     await asyncio.sleep(QUIET_S)
     seen = [
-        Seen(rows, await mesh.notes(device), await device.node.conflicts(), await _events(device) - count)
-        for device, rows, count in zip(mesh.members, after_wait, events, strict=True)
+        Seen(rows, await mesh.notes(device), await device.node.conflicts(), await _events_after(device, waited_ms))
+        for device, rows in zip(mesh.members, after_wait, strict=True)
     ]
     for device, each in zip(mesh.members, seen, strict=True):
         mesh.note(f"{device.name} shows {[*map(summary, each.rows.values()), *map(describe, each.conflicts)]}")
@@ -43,8 +43,8 @@ async def check(mesh: RuleMesh) -> None:
     mesh.findings += [Finding(text, checker=each.__name__) for each in CHECKERS for text in each(mesh, seen)]
 
 
-async def _events(device) -> int:
-    return (await device.node.status()).events
+async def _events_after(device, at_ms) -> int:
+    return sum(each.hlc[0] > at_ms for each in (await device.node.events(before=2**62)).events)
 
 
 def _undeleted(mesh):
