@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -24,12 +24,18 @@ class Files(Protocol):
     async def adopt_if_in_file(self, table: str, *, own_numbers: bool, table_class: str | None) -> bool:
         """Adopt a table that the application created in the primary file, and return whether it is there."""
 
+    def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
+        """Return whether these cells would make a valid row break a constraint of its file."""
+
 
 class NoFiles:
     """Nothing is adopted, or the node is open only for reading."""
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         return {}
+
+    def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
+        return False
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
         pass

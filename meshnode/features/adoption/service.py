@@ -20,6 +20,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
 from meshnode.features.adoption import backups, lifecycle, status, store_move
+from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.follower import Follower, LoopHost
 from meshnode.features.adoption.lifecycle import Request
 from meshnode.features.adoption.session import Session
@@ -213,6 +214,13 @@ class AdoptionService:
             for follower in list(self._followers.values()):
                 await stack.enter_async_context(follower.suspended())
             yield
+
+    def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
+        tables = (table for follower in list(self._followers.values()) for table in follower.copy.session.tables)
+        for checks in (RowChecks(each.app) for each in tables if each.no == table_no):  # a copy for this thread
+            shown = {**checks.defaults, **row}
+            return bool(checks.problem({**shown, **cells})) and not checks.problem(shown)
+        return False
 
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T]) -> T:
         """Run a job on the base of the file that shows a table, between two rounds, and check out its writes."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -39,6 +39,7 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell, Scalar
 from meshnode.model.schema_records import MergeRule
+from meshnode.runtime.files import Files
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content, large_values
@@ -66,6 +67,7 @@ class _Cell:
     history: CellHistory
     winner: Write
     losers: dict[bytes, Write] = field(default_factory=dict)
+    merged: set[bytes] = field(default_factory=set)  # the losers whose edits fit
 
 
 @dataclass(slots=True)
@@ -80,6 +82,7 @@ class _Plan:
     awaits_content: bool = False
     columns: dict[str, Cell] | None = None  # to write, or None to delete the row
     view: View | None = None  # None if there is nothing to write
+    untried: dict[str, Cell] = field(default_factory=dict)  # see `_fallback`
 
 
 class WriteBacks:
@@ -116,12 +119,25 @@ class WriteBacks:
     async def _write(self, plans: Sequence[_Plan]) -> None:
         delay_ms = EDITORS_FIRST_MS if self._runtime.running else 0
         try:
-            await self._runtime.storage.transact(lambda context, tx: _carry_out(context, tx, plans, delay_ms))
+            await self._runtime.storage.transact(
+                lambda context, tx: _carry_out(context, tx, self._runtime.files, plans, delay_ms)
+            )
         except (UsageError, NoRoomError, NotFoundError, MembershipError):  # a constraint or the quota refuses a result
             if all(each.view is None for each in plans):
                 raise
-            for each in plans:
-                await self._write([each if len(plans) > 1 else _Plan(each.queued)])
+            for each in plans if len(plans) > 1 else [_fallback(plans[0])]:
+                await self._write([each])
+
+
+def _fallback(refused: _Plan) -> _Plan:
+    """Return what to try next for a row: each merged column alone, and then listing its conflicts."""
+    columns = refused.columns or {}
+    untried = dict(columns if len(columns) > 1 else refused.untried)
+    if not untried:
+        return _Plan(refused.queued)
+    name, value = untried.popitem()
+    merged = frozenset(each for cell in refused.cells if cell.name == name for each in cell.merged)
+    return replace(refused, columns={name: value}, view=View(merges=merged), untried=untried)
 
 
 def _plan_page(tx: Tx) -> Iterator[_Plan]:
@@ -181,7 +197,7 @@ def _add_cell(tx: Tx, plan: _Plan, cell: _Cell) -> None:
 
 def _merge_all(plans: Sequence[_Plan]) -> None:
     for plan in plans:
-        columns, merged_ids = dict[str, Cell](), set()
+        columns: dict[str, Cell] = {}
         for cell in () if plan.awaits_content else plan.cells:
             value, merged = cell.winner.cells[cell.name], cell.winner.included(cell.name)
             for conflict_id, loser in cell.losers.items():
@@ -190,9 +206,12 @@ def _merge_all(plans: Sequence[_Plan]) -> None:
                 if result is not CONFLICT:
                     value = columns[cell.name] = result
                     merged |= loser.included(cell.name)
-                    merged_ids.add(conflict_id)
+                    cell.merged.add(conflict_id)
         if columns:
-            plan.columns, plan.view = columns, View(merges=frozenset(merged_ids))
+            plan.columns, plan.view = (
+                columns,
+                View(merges=frozenset(each for cell in plan.cells for each in cell.merged)),
+            )
 
 
 def _apply(plan: _Plan, rule: MergeRule, edits: Sequence[tuple[Cell, Cell]], winner: Cell) -> Scalar | Conflict:
@@ -211,7 +230,15 @@ def _loaded(plan: _Plan, cell: Cell) -> Scalar | Conflict:
     return CONFLICT if isinstance(value, LargeValue) else value
 
 
-def _carry_out(context: Context, tx: Tx, plans: Sequence[_Plan], delay_ms: int) -> None:
+def _check_file_accepts(tx: Tx, files: Files, table_no: int, change: LocalChange) -> None:
+    """Raise UsageError as the store would, if its table had the file's constraints."""
+    if change.columns and (row := queries.Table(tx, change.schema, change.table).get(change.key)):
+        written = {name: value for name, value in row.columns.items() if name not in row.cleared}
+        if files.refuses_edit(table_no, {**change.key, **written}, change.columns):
+            raise UsageError("the merged row breaks a constraint of its file")
+
+
+def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], delay_ms: int) -> None:
     now_ms, changes = context.env.wall_ms(), []
     for plan in plans:
         queued = plan.queued
@@ -224,9 +251,10 @@ def _carry_out(context: Context, tx: Tx, plans: Sequence[_Plan], delay_ms: int) 
         merge_queue.remove(tx, queued.table_no, queued.key)
         if plan.view is not None and may_write(context) and is_writing(context, tx):
             entry = context.tables.numbered(tx, queued.table_no)  # the write queues the row again for what is left
-            changes.append(
-                LocalChange(entry.schema, entry.name, queries.key_of(queued.key), plan.columns, view=plan.view)
-            )
+            change = LocalChange(entry.schema, entry.name, queries.key_of(queued.key), plan.columns, view=plan.view)
+            if queued.table_no in context.adopted:
+                _check_file_accepts(tx, files, queued.table_no, change)
+            changes.append(change)
         else:
             conflict_store.list_unmerged(tx, queued.table_no, queued.key)
     if changes:

@@ -91,7 +91,7 @@ def test_one_checker_alone_catches_its_fault(checker):
     ("seed", "features"),
     [
         (2, None),
-        (102, "bundles compaction deletes retirement stale transactions large"),
+        (106, "bundles compaction deletes retirement stale transactions large"),
         (16, "adopted compaction deletes"),
     ],
 )
