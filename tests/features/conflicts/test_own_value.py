@@ -1,10 +1,13 @@
 """A conflict offers its ancestor, and takes a value of the caller's own, through the command line too."""
 
+from contextlib import AsyncExitStack
+
 import pytest
 from support.command import meshnode
 
 from meshnode.errors import UsageError
 from meshnode.features.conflicts import conflict_queries
+from meshnode.node.control_socket import serve_control
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -28,8 +31,9 @@ async def collide(mesh, ancestor):
 
 
 async def test_null_resolves_a_conflict_through_the_control_api():
-    async with LocalMesh("desk", "lap", control=True) as mesh:
+    async with LocalMesh("desk", "lap") as mesh, AsyncExitStack() as stack:
         desk, lap = mesh
+        await stack.enter_async_context(serve_control(desk, desk.home, desk.home.config))
         conflict, home = await collide(mesh, "Milk"), desk.home.path
         (listed,) = (await meshnode("conflicts", "--output", "json", home=home)).json
         assert (listed["ancestor"]["value"], listed["ancestor"]["name"]) == ("Milk", "desk")
