@@ -6,7 +6,7 @@ own thread, and a queued signal brings its callbacks to the GUI thread. Try `mes
 
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import date, datetime
 from functools import partial
 from threading import Thread
@@ -32,6 +32,7 @@ from PySide6.QtWidgets import (
 from meshnode import BlockingNode, ConflictView, Home, MeshError, Settings, Status, app_home
 
 APP = "diary"
+PAUSE_MS = 1000  # each save logs the whole text, so save after a pause in typing
 
 
 @dataclass
@@ -89,12 +90,14 @@ class Window(QMainWindow):
         self.posted.connect(self.run_posted, Qt.ConnectionType.QueuedConnection)
         first_launch = not Home(app_home(app)).founded
         self.node = BlockingNode.open(app=app, control=True, deliver=self.posted.emit, **settings)
-        self.entries = self.node.table("entries", Entry).create(key="id")
+        self.entries = self.node.table("entries", Entry).create(key="id", merge={"text": "text"})
         self.listed: list[Entry] = []
-        self.shown: Entry | None = None  # the entry in the editor
+        self.shown: Entry | None = None  # the entry as the editor loaded it
+        self.pause = QTimer(self, interval=PAUSE_MS, singleShot=True)
+        self.pause.timeout.connect(self.reload)
         self.lay_out()
         self.welcome.setVisible(first_launch)
-        self.changes = self.entries.on_changes(lambda _: self.reload(), failed=self.show_error)
+        self.changes = self.entries.on_changes(lambda _: self.refresh(), failed=self.show_error)
         self.timer = QTimer(self, interval=500)
         self.timer.timeout.connect(self.show_sync)
         self.timer.start()
@@ -106,9 +109,9 @@ class Window(QMainWindow):
         self.resize(720, 420)
         self.welcome = label("Welcome! Choose New to write. Choose Pair, now or later, to sync another computer.")
         self.list, self.title, self.text = QListWidget(), QLineEdit(placeholderText="Title"), QPlainTextEdit()
-        self.list.currentRowChanged.connect(self.select)
-        self.title.textEdited.connect(lambda title: self.save(title=title))
-        self.text.textChanged.connect(lambda: self.save(text=self.text.toPlainText()))
+        self.list.currentRowChanged.connect(self.open_entry)
+        self.title.textEdited.connect(lambda _: self.pause.start())
+        self.text.textChanged.connect(self.pause.start)
         actions = QHBoxLayout()
         for text, action in (("New", self.add), ("Delete", self.delete), ("Pair…", lambda: Pairing(self).open())):
             actions.addWidget(button(text, action))
@@ -136,8 +139,18 @@ class Window(QMainWindow):
         self.conflicts.setText(f"Conflicts: {count}")
         self.conflicts.setVisible(count > 0)
 
+    def refresh(self) -> None:
+        if not self.pause.isActive():  # otherwise the pause in typing will
+            self.reload()
+
+    def open_entry(self, row: int) -> None:
+        if row >= 0:  # Qt is still using the list's items, so rebuild it later
+            QTimer.singleShot(0, self, partial(self.reload, self.listed[row].id))
+
     def reload(self, select: UUID | None = None) -> None:
-        """Read the entries again, and keep the selection."""
+        """Save the editor, read the entries again, and keep the selection."""
+        if not self.save():
+            return
         select = select or (self.shown.id if self.shown else None)
         self.listed = sorted(self.entries.rows(), key=lambda entry: (entry.day, entry.title), reverse=True)
         row = next((row for row, entry in enumerate(self.listed) if entry.id == select), -1)
@@ -156,18 +169,27 @@ class Window(QMainWindow):
         if self.title.text() != entry.title:
             self.title.setText(entry.title)
         if self.text.toPlainText() != entry.text:
+            cursor, position = self.text.textCursor(), self.text.textCursor().position()
             with QSignalBlocker(self.text):
                 self.text.setPlainText(entry.text)
+            cursor.setPosition(min(position, len(entry.text)))
+            self.text.setTextCursor(cursor)
         for editor in (self.title, self.text):
             editor.setEnabled(self.shown is not None)
 
-    def save(self, **edited: str) -> None:
-        """Write only the edited field, which preserves a concurrent edit of the other."""
-        try:
-            if self.shown:
-                self.entries.patch(self.shown.id, **edited)
-        except MeshError as error:
-            self.show_error(error)
+    def save(self) -> bool:
+        """Write what was typed, and return whether it is saved. `base` merges in the edits that arrived meanwhile."""
+        self.pause.stop()
+        if self.shown:
+            edited = replace(self.shown, title=self.title.text(), text=self.text.toPlainText())
+            try:
+                if edited != self.shown:
+                    self.entries.upsert(edited, base=self.shown)
+            except MeshError as error:
+                self.show_error(error)
+                return False
+            self.shown = edited
+        return True
 
     def add(self) -> None:
         self.entries.upsert(entry := Entry())
@@ -177,12 +199,17 @@ class Window(QMainWindow):
     def delete(self) -> None:
         if self.shown:
             self.entries.delete(self.shown.id)
+            self.select(-1)
+            self.reload()
 
     def choose_version(self) -> None:
         for conflict in self.node.conflicts()[:1]:
             ConflictChoice(self, conflict).open()
 
     def closeEvent(self, event: QCloseEvent) -> None:
+        if not self.save():
+            event.ignore()
+            return
         self.timer.stop()
         self.changes.cancel()
         self.node.close()

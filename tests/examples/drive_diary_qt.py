@@ -80,12 +80,27 @@ def pair(desk: Window, lap: Window) -> None:
     inviting.close()
 
 
+def merge_while_typing(desk: Window, lap: Window) -> None:
+    for window in (desk, lap):
+        window.list.setCurrentRow(0)
+    until(lambda: desk.title.text() == lap.title.text() == "Hike")
+    desk.text.setPlainText("Morning\nNoon\nEvening")
+    until(lambda: lap.text.toPlainText() == "Morning\nNoon\nEvening")
+    before = desk.node.status().events
+    QTest.keyClicks(lap.text, "Early ")
+    desk.text.appendPlainText("Night")
+    assert desk.save()
+    desk.node.wait_synced("lap")  # lap has not saved, because no timer has run
+    until(lambda: desk.text.toPlainText() == lap.text.toPlainText() == "Early Morning\nNoon\nEvening\nNight")
+    assert desk.node.status().events == before + 2
+
+
 def resolve_a_conflict(desk: Window, lap: Window) -> None:
     lap.node.set_online(False)
     until(lambda: desk.sync.text().startswith("Offline"))
     for window, text in ((desk, MARKUP), (lap, "Sunny all day")):
-        window.list.setCurrentRow(0)
         window.text.setPlainText(text)
+    until(lambda: not (desk.pause.isActive() or lap.pause.isActive()))
     lap.node.set_online(True)
     until(lambda: desk.conflicts.isVisible() and desk.text.toPlainText() == lap.text.toPlainText())
     screenshot(desk, "window")
@@ -109,12 +124,14 @@ def main() -> None:
     desk, lap = launch("desk"), launch("lap")
     write_separately(desk, lap)
     pair(desk, lap)
+    merge_while_typing(desk, lap)
     resolve_a_conflict(desk, lap)
+    QTest.keyClicks(lap.title, "s")  # closing saves it
     desk.close()
     lap.close()
     again = launch("lap")
     assert not again.welcome.isVisible()
-    assert titles(again) == ["Hike", "Concert"]
+    assert titles(again) == ["Hikes", "Concert"]
     again.close()
 
 

@@ -16,7 +16,8 @@ HERE = Path(__file__).parent
 
 def test_two_diaries_pair_later_and_resolve_a_conflict(tmp_path: Path) -> None:
     pytest.importorskip("PySide6.QtWidgets", exc_type=ImportError)  # it needs system libraries
-    environment = os.environ | {"QT_QPA_PLATFORM": "offscreen", "PYTHONPATH": str(HERE.parents[1] / "examples")}
+    path = os.pathsep.join(map(str, (HERE.parents[1], HERE.parents[1] / "examples")))
+    environment = os.environ | {"QT_QPA_PLATFORM": "offscreen", "PYTHONPATH": path}
     command = [sys.executable, str(HERE / "drive_diary_qt.py"), str(tmp_path)]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
     assert result.returncode == 0, result.stderr
