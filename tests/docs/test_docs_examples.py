@@ -216,6 +216,10 @@ async def test_embedding(desk):
     assert await desk.python("docs/memory.md") == blocks("docs/memory.md", "text")
 
 
+async def test_modelling(desk):
+    assert await desk.python("docs/modelling.md") == blocks("docs/modelling.md", "text")
+
+
 async def test_attachments(desk):
     await desk.run("meshnode", "init")
     assert await desk.python("docs/attachments.md") == ["not really a JPEG\n"]
