@@ -74,7 +74,7 @@ async def test_an_edit_races_one_that_the_file_has_not_shown(mesh, a, b):
     with b.connect() as db:
         db.execute("BEGIN IMMEDIATE")
         await mesh.connect([a, b])
-        while (await b.node.status()).events < (await a.node.status()).events:
+        while (await b.node.status()).events < (await a.node.status()).events:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         db.execute("UPDATE notes SET views = views + 1, body = body || '\nfour', modified = 2")
         db.execute("COMMIT")
