@@ -74,7 +74,9 @@ class ConflictService:
 
         def find(context: Context, tx: Tx) -> tuple[Conflict | FileConflict, Choice, bool]:
             found = _find_conflict(tx, named.id.hex())
-            on_row = isinstance(found, Conflict) and found.table_no in context.adopted and _needs_file(tx, found)
+            on_row = False
+            if isinstance(found, Conflict) and found.table_no in context.adopted:
+                on_row = prefer is None or _needs_file(tx, found)  # only the file can check a new value
             if prefer is None:
                 return found, _own_choice(found, value), on_row
             return found, find_site(prefer, _sites(tx, context.membership, found)), on_row
