@@ -197,9 +197,9 @@ class Window(QMainWindow):
         self.title.setFocus()
 
     def delete(self) -> None:
-        if self.shown:
-            self.entries.delete(self.shown.id)
+        if entry := self.shown:
             self.select(-1)
+            self.entries.delete(entry.id)
             self.reload()
 
     def choose_version(self) -> None:
