@@ -201,3 +201,15 @@ async def test_undoing_an_edit_that_has_yet_to_be_merged(mesh, a, b):
         await send_bundle(mesh, b, a)
         await mesh.save(a, "k", {"tags": '["work"]'}, {"tags": "[]"})
     await expect(mesh, tags='["family"]')
+
+
+@history("api", devices=3)
+async def test_a_revoked_write_back_is_made_again(mesh, a, b, c):
+    for device in (a, b, c):
+        await edit(mesh, device, views=11)
+    await a.node.retire("c")
+    await send_bundle(mesh, b, c)
+    await asyncio.sleep(1)
+    await send_bundle(mesh, c, b)
+    await mesh.members.pop().stop()
+    await expect(mesh, views=13)
