@@ -59,7 +59,7 @@ class CasesInMemory(MeshInMemory):
         of = [each for each in self.ledger if table in (None, each.table)]
         return [each for each in of if everything or each.status == "open"][:limit]
 
-    async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+    async def resolve_conflict(self, conflict_id: str, *, prefer: str, value: object = None) -> ConflictReceipt:
         found = self._become(conflict_id, "resolved")
         ours = prefer == found.ours.site
         event = None if not ours else "ef" * 32

@@ -394,7 +394,7 @@ class MemoryNode:
         over = [msgspec.structs.replace(CONFLICT, column=None, status="resolved", ours=DELETED)] if everything else []
         return [CONFLICT, *over][:limit]
 
-    async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+    async def resolve_conflict(self, conflict_id: str, *, prefer: str, value: object = None) -> ConflictReceipt:
         if prefer != "nas":
             raise UsageError(f"site {prefer} has no value in this conflict")
         return ConflictReceipt(id=conflict_id, status="resolved", preferred=PEER.site, event="ef" * 32, shown="neither")
