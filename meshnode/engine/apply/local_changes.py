@@ -38,3 +38,12 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     view: View | None = None  # None for the default of the write's source
     lost: Mapping[str, Cell] | None = None  # values that have lost already; only a delete or an empty write has any
     ancestry: bytes | None = None  # the cell that says what the write includes; the engine fills it in
+
+
+def starting_from(change: LocalChange, defaults: Mapping[str, Cell]) -> list[LocalChange]:
+    """Return an edit of cells that only show these defaults, after a write of the defaults themselves.
+
+    A merge rule takes an unwritten cell for empty, and would otherwise add the default once for each device.
+    """
+    cells = {name: each for name, each in defaults.items() if each and each not in ("[]", "{}")}
+    return [msgspec.structs.replace(change, columns=cells, view=View()), change] if cells else [change]

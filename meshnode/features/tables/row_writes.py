@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, NamedTuple, TypeAlias
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import View
+from meshnode.engine.apply.local_changes import View, starting_from
 from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
@@ -190,7 +191,7 @@ class _Plan:
             if not columns:
                 return []
         self._rows[at] = before.with_columns(columns)
-        return [replace(change, columns=columns)]
+        return _with_defaults(replace(change, columns=columns), destination, before.row, write)
 
     def _delete_all(self, write: Write, table: ReplicatedTable, keys: list[dict[str, Any]]) -> list[LocalChange]:
         """Plan the deletion of those of the rows that no earlier write has deleted."""
@@ -248,13 +249,27 @@ class _Plan:
             stale |= {name: seen.get(name) for name in by_others}
         self._context.pending.stale_edits += not merged.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
-        return [replace(change, columns=columns, view=View(stale, edits=None))]
+        change = replace(change, columns=columns, view=View(stale, edits=None))
+        return _with_defaults(change, table.destination, before.row, write)
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:
             _, destination = require_table(self._context, self._tx, schema, name)
             self._tables[schema, name] = (destination, queries.Table(self._tx, schema, name))
         return self._tables[schema, name]
+
+
+def _with_defaults(
+    change: LocalChange, table: ReplicatedTable, row: queries.Row | None, write: Write
+) -> list[LocalChange]:
+    """Apply `starting_from` to the fields with a merge rule that the row type has filled in."""
+    if not table.merge_rules or row is None or write.row_type is None or not write.row_type.fields:
+        return [change]
+    defaults = {}
+    for name in table.merged_columns.intersection(change.columns or ()).difference(_written(row)):
+        with suppress(RowError):  # the field has no default
+            defaults[name] = write.row_type.rewritten(name, row)
+    return starting_from(change, defaults)
 
 
 def _split(destination: ReplicatedTable, write: Write) -> tuple[dict[str, Any], Mapping[str, Scalar]]:

@@ -3,6 +3,7 @@
 import asyncio
 import sqlite3
 from contextlib import closing
+from dataclasses import dataclass
 
 import pytest
 from support.verbs import done
@@ -101,3 +102,17 @@ async def test_a_repair_reconstructs_an_unsent_write_with_its_ancestry(mesh, mor
     await asyncio.to_thread(done, b.home.path, "check", "--repair")
     await mesh.restart(b)
     assert (await listed(mesh), await titles(mesh)) == ([], {"unsent"})
+
+
+async def test_the_default_of_a_later_counter_counts_once(mesh):
+    @dataclass
+    class Note:
+        id: str
+        stock: int = 10
+
+    tables = [await node.table("notes", Note).create(key="id", merge={"stock": "sum"}) for node in mesh]
+    await mesh.wait_synced()
+    await mesh.partition()
+    await tables[0].patch("n", stock=11)
+    await tables[1].upsert(Note("n", 11), base=Note("n"))
+    assert (await listed(mesh), await tables[2].get("n")) == ([], Note("n", 12))

@@ -213,3 +213,21 @@ async def test_a_revoked_write_back_is_made_again(mesh, a, b, c):
     await send_bundle(mesh, c, b)
     await mesh.members.pop().stop()
     await expect(mesh, views=13)
+
+
+@history("adopted")
+async def test_the_default_of_an_added_column_counts_once(mesh, a, b):
+    async def on_both(sql):
+        for device in (a, b):
+            await device.until_unlocked()
+            with device.connect() as db:
+                db.execute(sql)
+            await asyncio.sleep(3)
+        await sync_and_part(mesh)
+
+    await on_both(f"ALTER TABLE {TABLE} ADD stock NOT NULL DEFAULT 10")
+    await a.node.alter_table(TABLE, merge={"stock": "sum"})
+    await sync_and_part(mesh)
+    await on_both(f"UPDATE {TABLE} SET stock = stock + 1")
+    with b.connect() as db:
+        assert db.execute(f"SELECT stock FROM {TABLE}").fetchall() == [(12,)]

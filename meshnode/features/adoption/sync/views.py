@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
@@ -63,13 +63,20 @@ class RowView:
             view = replace(self._view(self._unseen), edits=edited)
             key = self._table.change(self._stored.values, None).key
             changes = [replace(each, view=view) if each.key == key else each for each in changes]
+            changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
         if self._lost:  # any upsert would bring a deleted row back, so that is deleted again
             change = self._table.change(self._stored.values, {} if self._stored.state.exists else None)
             changes.append(replace(change, view=self._view(self._lost), lost=self._lost))
         return changes
 
+    def _edited_defaults(self, change: LocalChange, edited: Collection[str]) -> Values:
+        rules, defaults = self._workspace.merge_rules(self._table), self._workspace.implied_defaults(self._table)
+        unwritten = (name for name in change.columns or () if name in edited and name not in self._stored.values)
+        return {name: defaults.get(name) for name in unwritten if name in rules}
+
     def _view(self, unseen: Iterable[str]) -> View:
-        return View(stale={name: self._shown.get(name) for name in unseen})
+        defaults = self._workspace.implied_defaults(self._table)
+        return View(stale={name: self._shown.get(name, defaults.get(name) or None) for name in unseen})
 
     def _share(self, column: str | None, value: Any, rank: Rank, typed: set[str]) -> bool:
         """Arrange for a conflict to follow from the events, and return whether it will."""
