@@ -61,6 +61,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     references: tuple[ForeignKey, ...] = ()
     answers: tuple[tuple[str, str], ...] = ()  # a column without a foreign key, and the table that a user named or ""
     marks_key_changes: bool = False  # a delete without the mark of profile §4.7 is not a key change
+    choices: tuple[bytes, ...] = ()  # the UNIQUE clashes that a user has decided, oldest first
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):

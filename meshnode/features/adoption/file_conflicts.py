@@ -106,6 +106,10 @@ def set_problem(
     active, before = _AWAITS_REPAIR if awaits_repair else _ACTIVE, known.get(conflict_id)
     if before is None:
         _save(tx, conflict_id, row, status, active, now_ms, detail)
+    elif status is Status.RESOLVED and before.status is not status:
+        _save(tx, conflict_id, row, status, active, before.recorded_ms, detail)
+    elif before.status is Status.RESOLVED and _encode(before.detail.first.value) != _encode(detail.first.value):
+        _save(tx, conflict_id, row, status, active, now_ms, detail)  # the user decided about other values
     elif _encode(before.detail) != _encode(detail):
         _save(tx, conflict_id, row, before.status, active, before.recorded_ms, detail)
     else:

@@ -9,8 +9,17 @@ from meshnode.engine.apply.local_writes import LocalChange, may_write, write_cap
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing
-from meshnode.features.adoption.file_conflicts import Detail, FileConflict
-from meshnode.features.adoption.sync import base_rows, cycles, id_clashes, limits, moves, repairs, store_rows
+from meshnode.features.adoption.file_conflicts import FileConflict
+from meshnode.features.adoption.sync import (
+    base_rows,
+    cycles,
+    id_clashes,
+    limits,
+    moves,
+    repairs,
+    store_rows,
+    unique_choices,
+)
 from meshnode.features.adoption.sync.affected_rows import missing_parents
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -56,7 +65,11 @@ def resolve(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool)
         pending_rows.add(workspace.tx, [row])
     else:
         file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
-    return sign_now(workspace, changes)
+    event = sign_now(workspace, changes)
+    if base is not None and detail.kind == Hidden.UNIQUE and detail.rival is not None:
+        shown, hidden = (row[1], detail.rival) if prefer_first else (detail.rival, row[1])
+        unique_choices.leave_hidden(workspace, (table.no, hidden), shown)
+    return event
 
 
 def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:
@@ -97,13 +110,10 @@ def write_version(
 
 def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> list[LocalChange]:
     """Show a hidden row instead of its rival, by making the rival's claim the later one. Neither row is lost."""
-    detail, key = conflict.detail, conflict.detail.rival or b""
-    rival = store_rows.load(workspace.tx, table, key)
+    rival = store_rows.load(workspace.tx, table, conflict.detail.rival or b"")
     if rival is None:
         return []
     cells = {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
-    swapped = Detail(Hidden.UNIQUE, detail.second, detail.first, text=detail.text, rival=conflict.row[1])
-    file_conflicts.set_problem(workspace.tx, (table.no, key), swapped, workspace.now_ms, status=Status.RESOLVED)
     if cells:
         return [table.change(rival.values, cells)]
     return create_row(workspace, table, rival, rival.values, _cells(table, rival.values))  # their keys clash

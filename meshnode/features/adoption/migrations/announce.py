@@ -38,7 +38,7 @@ def announce_tables(workspace: Workspace, options: FileOptions) -> None:
             announce_removal(workspace.context, workspace.tx, no)
         elif binding.name not in options.created:
             merge_rules.inherit(workspace.context, workspace.tx, no, binding.renamed)
-            definition = _definition(workspace.file_no, workspace.tables[no], binding, options.references)
+            definition = _definition(workspace, workspace.tables[no], binding, options.references)
             publish(workspace.context, workspace.tx, definition)
         else:  # a table of `table add`, which the file only shows
             table = workspace.tables[no]
@@ -53,7 +53,9 @@ def announce_removal(context: Context, tx: Tx, table_no: int) -> None:
         publish(context, tx, replace(latest, removed=True))
 
 
-def _definition(file_no: int, table: BoundTable, binding: Binding, answers: Mapping[str, str]) -> TableDefinition:
+def _definition(
+    workspace: Workspace, table: BoundTable, binding: Binding, answers: Mapping[str, str]
+) -> TableDefinition:
     app = table.app
     key = [*map(_plain, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
     others = [
@@ -67,8 +69,9 @@ def _definition(file_no: int, table: BoundTable, binding: Binding, answers: Mapp
         for name, column in app.columns.items()
     ]
     others += [ColumnDefinition(each.cell, "BLOB") for each in app.references]
+    earlier = schema_records.definition_by(workspace.tx, workspace.context.site, table.schema, table.name)
     file = FileTable(
-        file_no,
+        workspace.file_no,
         app.name,
         app.rowid_key,
         tuple(each.columns for each in app.uniques[1:] if each.columns and set(each.collations) == {"BINARY"}),
@@ -78,6 +81,7 @@ def _definition(file_no: int, table: BoundTable, binding: Binding, answers: Mapp
         ),
         tuple((name, answers[f"{app.name}.{name}"]) for name in app.names if f"{app.name}.{name}" in answers),
         marks_key_changes=True,
+        choices=earlier.file.choices if earlier and earlier.file else (),
     )
     return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
 

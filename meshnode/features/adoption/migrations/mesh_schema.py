@@ -21,12 +21,15 @@ class MeshTable:
         self.fillers: dict[str, dict[bytes, Any]] = {}  # by column and site
         self.rewritten_by: dict[str, set[Version]] = {}  # by column
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
+        self.choices: dict[bytes, list[bytes]] = {}  # the members that have decided each UNIQUE clash
         self._versions = versions
 
     def add(self, site: bytes, definition: TableDefinition) -> None:
         self.by_site[site] = definition
         if definition.file is not None and not definition.removed:
             self.answers.update(definition.file.answers)
+        for choice in definition.file.choices if definition.file else ():
+            self.choices.setdefault(choice, []).append(site)
         for column in definition.columns:
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column.filler

@@ -16,7 +16,7 @@ from meshnode.features.adoption.file.tables import Reference
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
 from meshnode.features.adoption.migrations.created_tables import TableWaits
-from meshnode.features.adoption.sync import base_rows, cycles, store_rows, visibility
+from meshnode.features.adoption.sync import base_rows, cycles, store_rows, unique_choices, visibility
 from meshnode.features.adoption.sync.affected_rows import AffectedRows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.batches import next_batch
@@ -106,8 +106,14 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
         if base is None and before is not None and before.hidden is not Hidden.INCOMPLETE:
             file_conflicts.keep_deleted_row(tx, row, before.values)
         if detail is not None or any_active:
-            status = Status.RESOLVED if base is not None and base.hidden is Hidden.DUPLICATE else Status.OPEN
+            status = Status.RESOLVED if base is not None and _is_decided(workspace, row, base) else Status.OPEN
             file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)
+
+
+def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
+    if base.hidden is Hidden.UNIQUE and base.rival is not None:
+        return unique_choices.is_left_hidden(workspace, row, base.rival)
+    return base.hidden is Hidden.DUPLICATE
 
 
 def confirm(tx: Tx, file_no: int) -> None:
@@ -151,4 +157,7 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
     elif missing and (key := parent_key(workspace, missing[0], base.own)):
         other = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
     rank = other.newest(table.app.claimed) if value else other.state.tombstone or other.latest
+    if base.hidden is Hidden.UNIQUE and base.rival is not None:
+        first = Version(unique_choices.claim_rank(workspace, row, stored), first.value)
+        rank = unique_choices.claim_rank(workspace, (row[0], base.rival), other)
     return Detail(base.hidden, first, Version(rank, value), text=_TEXTS[base.hidden], rival=base.rival)

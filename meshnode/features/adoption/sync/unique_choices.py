@@ -1,0 +1,61 @@
+"""Share the user's choice between two rows that claim one UNIQUE value.
+
+The row that loses stays in the store, so every file still finds the clash. The choice is therefore published in the
+table's definition, which outlives compaction, and in which earlier releases ignore it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.codec.digest import DIGEST_BYTES, blake3_256
+from meshnode.engine.apply.local_writes import may_write
+from meshnode.engine.schema.publishing import publish
+from meshnode.features.adoption.file.tables import Values, differing
+from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.hlc import Rank
+from meshnode.store.tables import whole_rows
+from meshnode.store.tables.pending_rows import RowId
+
+_ID_BYTES: Final = 12
+_CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remembers the choices that it has applied
+
+
+def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
+    """Publish that the user wants a row's rival to be shown instead. A reader's choice stays on its device."""
+    table, choice = workspace.tables[row[0]], _choice_id(workspace, row, rival)
+    own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
+    if own is not None and own.file is not None and choice is not None and may_write(workspace.context):
+        file = replace(own.file, choices=(*own.file.choices, choice)[-_CHOICES_KEPT:])
+        publish(workspace.context, workspace.tx, replace(own, file=file))
+
+
+def is_left_hidden(workspace: Workspace, row: RowId, rival: bytes) -> bool:
+    """Return whether a user has chosen the rival, and the hidden row has not been written since."""
+    table, judge = workspace.tables[row[0]], workspace.context.membership.judge
+    defined = workspace.mesh.table(table.schema, table.name)
+    choice = _choice_id(workspace, row, rival) if defined.choices else None
+    return choice is not None and any(
+        judge(site, defined.by_site[site].issued) is None for site in defined.choices.get(choice, ())
+    )
+
+
+def _choice_id(workspace: Workspace, row: RowId, rival: bytes) -> bytes | None:
+    stored = store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
+    return None if stored is None else blake3_256(row[1] + rival + stored.latest[-DIGEST_BYTES:])[:_ID_BYTES]
+
+
+def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:
+    """Return the event that gave a row its unique values. A choice writes them again, but is not their source."""
+    claimed = workspace.tables[row[0]].app.claimed
+    rank, values = None, Values()
+    for event in whole_rows.history(workspace.tx, *row):
+        cells = {name: value for name, value in (event.columns or {}).items() if name in claimed}
+        if event.columns is not None and (rank is None or differing(cells, values, cells)):
+            rank = event.rank
+        values.update(cells)
+    return rank or stored.newest(claimed)

@@ -1,0 +1,44 @@
+"""A choice between two rows with one UNIQUE value holds on every device."""
+
+import pytest
+from support.working_copies import adopted, agreed, migrate, open_conflicts, sync
+
+METHODS = "SELECT method FROM recipe"
+
+
+def clashing(folder, authors=2):
+    members = adopted(folder, "CREATE TABLE recipe (id TEXT PRIMARY KEY, title UNIQUE, method)", count=3)
+    for device in members[:authors]:
+        device.do(f"INSERT INTO recipe VALUES ({device.number}, 'Pizza', {device.number})")
+    return members
+
+
+@pytest.mark.parametrize(("hidden", "method"), [(True, 2), (False, 1)])
+def test_a_choice_ends_the_conflict_on_a_device_that_was_away(hidden, method, tmp_path):
+    a, b, _ = members = clashing(tmp_path)
+    sync(a, b)
+    b.resolve(b.conflicts()[0], first=hidden)
+    migrate(b, "CREATE INDEX i ON recipe (method)", 0)  # it publishes its definition again
+    assert (agreed(members, METHODS), open_conflicts(*members)) == ([(method,)], [])
+
+
+def test_each_side_keeps_its_author_after_a_choice(tmp_path):
+    members = clashing(tmp_path, authors=3)
+    sync(*members)
+    chooser = members[1]
+    chooser.resolve(next(each for each in chooser.conflicts() if each.detail.first.value["method"] == 3), first=True)
+    sync(*members)
+    sides = [side for each in members[0].conflicts() for side in (each.detail.first, each.detail.second)]
+    assert {(side.value["method"], side.site) for side in sides} == {(x.number, x.bench.key.site) for x in members}
+
+
+def test_an_edit_that_the_choice_missed_opens_the_conflict_again(tmp_path):
+    a, b, _ = members = clashing(tmp_path)
+    b.settle()
+    a.settle()
+    a.receive(b)
+    a.settle()
+    a.resolve(a.conflicts()[0], first=False)
+    b.do("UPDATE recipe SET method = 'edited'")
+    sync(*members)
+    assert [[each.detail.first.value["method"] for each in x.conflicts()] for x in members] == [["edited"]] * 3
