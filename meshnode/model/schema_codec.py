@@ -150,7 +150,8 @@ def _check_column(column: ColumnDefinition) -> None:
     for value in (column.default, column.filler):
         scalar = value in _INT64 if type(value) is int else not isinstance(value, list | dict)
         _require(scalar, "a default must be a column value")
-    _require(all(0 < len(each) <= DIGEST_BYTES for each in column.rewritten_by), "a version id has 1 to 32 bytes")
+    versions = (*column.rewritten_by, *column.swept_by)
+    _require(all(0 < len(each) <= DIGEST_BYTES for each in versions), "a version id has 1 to 32 bytes")
 
 
 def _check_file(file: FileTable) -> None:

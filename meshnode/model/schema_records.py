@@ -40,6 +40,9 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     rewritten_by: tuple[bytes, ...] = ()  # the ids of the versions whose migrations rewrote its values
     merge: str = ""  # a `MergeRule`; any other name, such as that of a later release, means none
     merge_revision: int = 0  # the declaration with the highest revision, and then name, holds
+    swept_by: tuple[bytes, ...] = ()  # and of those in which it changed, and one statement updated every row
+    filled_ms: int = 0  # a later event has the filler because a user chose it
+    filled_all: bool = False  # every row had the filler
 
 
 class ForeignKey(msgspec.Struct, frozen=True):
@@ -97,7 +100,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     after: Hlc  # the signer's clock before the first such event
     migrated: bool  # the file was migrated from its previous version, rather than adopted or replaced
     until_ms: int = 0  # the events up to this time were captured together with the migration
-    exact: bool = False  # those events have only the migration's writes, and nothing that a user typed
+    exact: bool = False  # the node saw the migration run, and found no sign of other writes in those events
     issued: Hlc = ZERO
     created: tuple[str, ...] = ()  # the tables that the file got together with the events up to `until_ms`
     dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has

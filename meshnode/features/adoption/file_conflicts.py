@@ -60,6 +60,7 @@ class Detail(msgspec.Struct, frozen=True):
     rival: bytes | None = None  # the key of the row that is shown instead, or of the second side's row in a cycle
     undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move
     deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
+    sweep: bytes | None = None  # the version whose sweep wrote the loser; the conflict ends once that is confirmed
 
 
 class FileConflict(NamedTuple):

@@ -14,6 +14,7 @@ from meshnode.features.adoption.file import app_file, id_blocks, key_notes
 from meshnode.features.adoption.file.app_file import FileRow
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.undeclared import Suspects
+from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.root_rows import RootRows
@@ -65,8 +66,11 @@ class FileReader:
         if scans:
             session.host.progress("reading", 0, rows)
         recount = self._read_tables(scans)
+        written_ms = app_file.first_note_ms(db, (session.state.note or (0,))[0])
 
         def finish(workspace: Workspace, state: FileState) -> None:
+            if written_ms is not None:
+                announce.end_migration(workspace, written_ms)
             if migration is not None:
                 migration.finish(workspace, state)
                 state.missing = Missing.ASK

@@ -9,14 +9,13 @@ in generated values, which are ids and times.
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from meshnode.features.adoption import questions
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName
-from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.adoption.file.tables import AppTable, Values, is_time_or_random
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import limits
@@ -28,9 +27,6 @@ from meshnode.store.tables.definition import quote
 
 _MOST_ROWS: Final = 64  # a table with more top rows has not just been created
 _COMPARED_LENGTH: Final = 1024  # a longer value is compared by its length
-_LARGE: Final = 10**9  # a time in seconds, or a random number
-_RANDOM_BYTES: Final = 8
-_GENERATED: Final = re.compile(r"[0-9a-fA-F{}-]{8,}|(?=.*[0-9])[\w-]{16,}|\d{4}-\d\d-\d\d[ T]\d\d:.*")
 
 
 class RootRows:
@@ -54,7 +50,7 @@ class RootRows:
             keys = [row[app.key_names[0]] for row in ours]
             is_single = len(ours) == len(theirs) == 1
             are_twins = {_content(app, row) for row in ours} <= {_content(app, row) for row in theirs}
-            are_seeds = are_twins and all(map(_is_generated, keys))
+            are_seeds = are_twins and all(map(is_time_or_random, keys))
             if not self._knows_any(table, keys):
                 if existing is not Existing.MERGE:
                     self._ask(app, keys, is_single=is_single, are_seeds=are_seeds)
@@ -73,7 +69,7 @@ class RootRows:
         return ours[table.key_names[0]]
 
     def _ask(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
-        if is_single and (_is_generated(keys[0]) or self._has_children(table)):
+        if is_single and (is_time_or_random(keys[0]) or self._has_children(table)):
             found = f"each have one root row in table {table.name!r}"
         elif are_seeds and not self._parents(table):
             found = f"have the same rows in table {table.name!r}"
@@ -133,13 +129,7 @@ def _shortened(column: str) -> str:
 
 
 def _content(table: AppTable, row: Values) -> tuple[Any, ...]:
-    return tuple(... if _is_generated(row[name]) else row[name] for name in table.columns)
-
-
-def _is_generated(value: Any) -> bool:
-    if isinstance(value, str):
-        return _GENERATED.fullmatch(value) is not None
-    return len(value) >= _RANDOM_BYTES if isinstance(value, bytes) else value is not None and abs(value) >= _LARGE
+    return tuple(... if is_time_or_random(row[name]) else row[name] for name in table.columns)
 
 
 def _share_unique_value(table: AppTable, ours: Sequence[Values], theirs: Sequence[Values]) -> bool:

@@ -33,7 +33,7 @@ from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.adoption import undeclared_references
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
-from meshnode.features.adoption.migrations import follow_up
+from meshnode.features.adoption.migrations import follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, await_version
 from meshnode.features.adoption.preparation import Preparation
@@ -159,12 +159,15 @@ class WorkingCopy:
             changed = self._capture(db)
             captured, numbered = changed is not None, (each for each in changed or () if each.is_numbered)
             overflowed = any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in numbered)
-        if was_behind and version not in (None, session.state.version):
+        is_migrated = version not in (None, session.state.version)
+        if is_migrated:
             self._sign_all()
+        if is_migrated and was_behind:
             # Rows are about to stop waiting, but the tool may still be at work, as Django is with its permissions.
             app_file.wait_until_quiet(db, session.host.pause, RECENT_MS / 1000)
             return Step(more=True)
         if session.schema_generation != session.state.schema_generation:
+            session.run(late_versions.keep_first_results)
             self._unsigned |= session.update(follow_up.retry_waiting)
         if not only_writes and self._sign():  # otherwise the plan is small, and shares the transaction
             return Step(more=True)

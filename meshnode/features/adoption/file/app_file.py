@@ -194,6 +194,20 @@ def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
     return len(updates) == _BULK_NOTES or len(set(updates)) < len(updates)
 
 
+def largest_update(db: sqlite3.Connection, table: AppTable, after: int) -> tuple[int, bool]:
+    """Return the most rows that one statement has updated since this note, and whether the table has other notes.
+
+    SQLite reads the clock once for a statement, however long it runs.
+    """
+    statements = (
+        f"SELECT sum(kind = {WRITTEN}) AS updated, count(*) AS noted"  # noqa: S608
+        " FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY at"
+    )
+    sql = f"SELECT coalesce(max(updated), 0), total(noted) FROM ({statements})"  # noqa: S608
+    updated, noted = db.execute(sql, (after, table.number)).fetchall()[0]
+    return updated, noted > updated
+
+
 def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:
     """Return the numbers of the tables that have notes after this one."""
     return {number for (number,) in db.execute("SELECT DISTINCT tbl FROM meshnode_notes WHERE seq > ?", (after,))}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -22,6 +23,10 @@ Values: TypeAlias = dict[str, Any]
 KEY_CLAIMS: Final = b"\x00"
 _CLAIM_BYTES: Final = 48  # a longer claim is hashed
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+
+_LARGE: Final = 10**9  # a time in seconds, or a random number
+_RANDOM_BYTES: Final = 8
+_GENERATED: Final = re.compile(r"[0-9a-fA-F{}-]{8,}|(?=.*[0-9])[\w-]{16,}|\d{4}-\d\d-\d\d[ T]\d\d:.*")
 
 
 @dataclass(frozen=True)
@@ -141,6 +146,13 @@ def same_after_conversion(one: Any, other: Any) -> bool:
         return bool(one == other)
     numbers = [float(each) if isinstance(each, str) and reads_as_number(each) else each for each in (one, other)]
     return bool(numbers[0] == numbers[1])
+
+
+def is_time_or_random(value: Any) -> bool:
+    """Return whether a value looks like one that a program makes differently on each device."""
+    if isinstance(value, str):
+        return _GENERATED.fullmatch(value) is not None
+    return len(value) >= _RANDOM_BYTES if isinstance(value, bytes) else value is not None and abs(value) >= _LARGE
 
 
 def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Sequence[str] | Mapping[str, Any]) -> list[str]:

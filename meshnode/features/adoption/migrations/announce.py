@@ -21,6 +21,7 @@ from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.store.tables.definition import Column
 
 _NO_ACTION: Final = "NO ACTION"
+_NOT_FILLED: Final = (0, False)
 
 
 def announce_version(workspace: Workspace, change: VersionChange) -> None:
@@ -28,6 +29,14 @@ def announce_version(workspace: Workspace, change: VersionChange) -> None:
     latest = workspace.mesh.versions.latest(workspace.context.site, workspace.file_no)
     is_known = latest is not None and latest.version == version_of(change.version)
     if change.migrated or change.created or change.dropped or not is_known:
+        publish(workspace.context, workspace.tx, change)
+
+
+def end_migration(workspace: Workspace, written_ms: int) -> None:
+    """Start a new period if a later write would be dated among a migration's, as when a peer's clock is ahead."""
+    clock, latest = workspace.context.clock, workspace.mesh.versions.latest(workspace.context.site, workspace.file_no)
+    if latest is not None and latest.change.migrated and max(clock.physical, written_ms) <= latest.change.until_ms:
+        change = VersionChange(workspace.file_no, latest.change.version, clock, migrated=False)
         publish(workspace.context, workspace.tx, change)
 
 
@@ -65,6 +74,9 @@ def _definition(
             default=default if columns.is_small(default := table.checks.defaults.get(name)) else None,
             filler=binding.fillers.get(name),
             rewritten_by=tuple(binding.rewritten_by.get(name, ())),
+            swept_by=tuple(binding.swept_by.get(name, ())),
+            filled_ms=binding.filled.get(name, _NOT_FILLED)[0],
+            filled_all=binding.filled.get(name, _NOT_FILLED)[1],
         )
         for name, column in app.columns.items()
     ]

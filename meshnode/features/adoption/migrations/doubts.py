@@ -5,23 +5,22 @@ Such a value is harmless if another device's migration produced it too. Otherwis
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, same_value
-from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.file_conflicts import Detail, Version
 from meshnode.features.adoption.migrations.provenance import Provenance
-from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.bindings import Binding
+from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
-
-_TYPED_ROWS: Final = 2  # more rows than this are not typed in the moment of a migration
 
 
 class Doubt(NamedTuple):
@@ -34,38 +33,42 @@ class Doubt(NamedTuple):
     changed: Values  # the values that the migration or a user changed
     contests: bool = False  # `ours` is in the file, and may replace `theirs`
     before: Any = None  # what the file had in the cell before
-    exact: bool = False  # both values came with migrations, and the node saw this one run
+    sweep: bytes | None = None  # the version whose sweep wrote the losing value, if no device has confirmed it yet
     replaces: bytes | None = None  # the ID of the engine's conflict that this one continues
 
 
 def settle(workspace: Workspace, doubts: Sequence[Doubt]) -> Iterator[LocalChange]:
-    """Record the real conflicts, and yield the writes that let an edit replace what a migration made."""
-    exact = Counter((each.row[0], each.column) for each in doubts if each.exact)
+    """Yield the changes that keep the real conflicts, and that let an edit replace what a migration made."""
     by_table: dict[int, dict[bytes, list[Doubt]]] = {}
     for each in doubts:
-        if not (each.exact and exact[each.row[0], each.column] > _TYPED_ROWS):  # such as a random id for every row
-            by_table.setdefault(each.row[0], {}).setdefault(each.row[1], []).append(each)
+        by_table.setdefault(each.row[0], {}).setdefault(each.row[1], []).append(each)
     for table_no, by_key in by_table.items():
         for key, events in whole_rows.histories(workspace.tx, table_no, list(by_key)):
-            for each in by_key[key]:
-                yield from _settle(workspace, workspace.tables[table_no], each, events)
+            yield from _settle_row(workspace, (table_no, key), by_key[key], events)
 
 
-def _settle(workspace: Workspace, table: BoundTable, doubt: Doubt, events: Sequence[Event]) -> Iterator[LocalChange]:
-    others = [each for each in events if each.rank != doubt.ours.rank]  # a value must not explain itself
-    history = _History(workspace.provenance(table), workspace.bindings[table.no], others)
-    harmless = all(
-        history.explains(name, value, is_deleted=doubt.column is None) for name, value in doubt.changed.items()
-    )
-    if doubt.column is not None and doubt.contests:
-        replaces = history.replaces_copy(doubt) or (not harmless and history.replaces_rewrite(doubt))
-        if replaces or history.is_later_edit(doubt):
-            yield table.change(events[-1].key or {}, {doubt.column: doubt.ours.value})
-            harmless = replaces
-    if doubt.replaces is not None:
-        conflict_store.resolve(workspace.tx, doubt.replaces, "a migration converted the winning value")
-    if not harmless:
-        file_conflicts.keep_value(workspace.tx, doubt.row, doubt.column, doubt.ours, doubt.theirs, workspace.now_ms)
+def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: Sequence[Event]) -> list[LocalChange]:
+    table, changes, conflicts = workspace.tables[row[0]], [], []
+    stored = store_rows.load(workspace.tx, table, row[1])
+    for doubt in doubts:
+        others = [each for each in events if each.rank != doubt.ours.rank]  # a value must not explain itself
+        wins, is_conflict = _History(workspace.provenance(table), workspace.bindings[table.no], others).judge(doubt)
+        if wins and doubt.column is not None:
+            changes.append(table.change(events[-1].key or {}, {doubt.column: doubt.ours.value}))
+        if doubt.replaces is not None:
+            conflict_store.resolve(workspace.tx, doubt.replaces, "a migration converted the winning value")
+        if is_conflict and (stored is None or doubt.replaces or (doubt.sweep and not wins)):
+            detail = Detail(file_conflicts.VALUE, doubt.ours, doubt.theirs, doubt.column, sweep=doubt.sweep)
+            identity = doubt.column, doubt.ours.value, doubt.theirs.rank
+            file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, *identity)
+        elif is_conflict:
+            conflicts.append(doubt)
+    if stored is None:
+        return changes
+    view = RowView(workspace, row, stored, {each.column: each.before for each in conflicts if each.column}, changes)
+    for doubt in conflicts:
+        view.add_conflict(doubt.column, doubt.ours, doubt.theirs, doubt.changed)
+    return view.changes()
 
 
 class _History:
@@ -76,14 +79,27 @@ class _History:
         self._binding = binding
         self._events = events
 
+    def judge(self, doubt: Doubt) -> tuple[bool, bool]:
+        """Return whether the file's value replaces the mesh's, and whether the two are in conflict."""
+        column, theirs = doubt.column, doubt.theirs
+        harmless = all(self.explains(name, value, is_deleted=column is None) for name, value in doubt.changed.items())
+        if column is None or not doubt.contests:
+            return False, not harmless
+        if self.replaces_copy(doubt):
+            return True, False
+        if not harmless and self.replaces_rewrite(doubt):
+            return True, not self._provenance.is_generated(column, theirs.rank, theirs.value)
+        wins = self.is_later_edit(doubt)
+        return wins, wins or not harmless
+
     def explains(self, column: str, value: Any, *, is_deleted: bool) -> bool:
-        """Return whether a value is the column's filler, another migration's result, or was replaced before a rename.
+        """Return whether a value is another migration's result, or was replaced before a rename.
 
         The engine compares the last write under a former name with a delete, but not with writes under the new name.
         """
         migrated = (each for rank, each in self._writes(column) if self._provenance.came_with_migration(rank))
         carried = (each for _, each in self._former_writes(column)[: None if is_deleted else -1])
-        return _is_among(value, (*migrated, *carried, self._binding.fillers.get(column, ...)))
+        return _is_among(value, (*migrated, *carried))
 
     def replaces_copy(self, doubt: Doubt) -> bool:
         """Return whether the mesh's value was merely copied from a renamed column, and the file's is newer."""
@@ -92,11 +108,11 @@ class _History:
         return is_copy and (same_value(doubt.ours.value, old[-1]) or not _is_among(doubt.ours.value, old))
 
     def replaces_rewrite(self, doubt: Doubt) -> bool:
-        """Return whether another migration turned the same value into something else, so that a user typed this one."""
+        """Return whether another migration turned the same value into something else, so this one seems typed."""
         column, rank = doubt.column or "", doubt.theirs.rank
         inputs = [value for earlier, value in self._writes(column) if earlier < rank]
         same_input = bool(inputs) and same_value(inputs[-1], doubt.before)
-        return same_input and self._provenance.is_generated(column, rank, doubt.theirs.value)
+        return same_input and self._provenance.seems_generated(column, rank, doubt.theirs.value)
 
     def is_later_edit(self, doubt: Doubt) -> bool:
         """Return whether the file's value was written under the column's former name, after the mesh's value."""

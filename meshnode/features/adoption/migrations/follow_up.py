@@ -8,12 +8,15 @@ from meshnode.engine.apply.local_writes import LocalChange, may_write, write_cap
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.migrations.provenance import Provenance
+from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import store_rows
 from meshnode.features.adoption.sync.store_rows import StoreRow
+from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
+from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
@@ -31,14 +34,24 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
         pending_rows.add_table(tx, table_no)
     pending_rows.add(tx, file_conflicts.active_rows(tx))
     workspace.requeue(Queue.WAITING)
+    _end_confirmed_sweeps(workspace)
     state.schema_generation, state.waiting = generation, []
+    state.seen_conflict = 0  # the news may prove that a value came from a migration
     return True
+
+
+def _end_confirmed_sweeps(workspace: Workspace) -> None:
+    for table in workspace.tables.values():
+        has_sweeps = workspace.mesh.table(table.schema, table.name).sweeps
+        for each in file_conflicts.undecided(workspace.tx, table.no, file_conflicts.VALUE) if has_sweeps else ():
+            if workspace.provenance(table).is_confirmed(each.detail.column or "", each.detail.sweep):
+                file_conflicts.set_status(workspace.tx, each.id, Status.RESOLVED)
 
 
 def restore_edits(workspace: Workspace, state: FileState) -> None:
     """End the conflicts between a migration's value and another, writing this device's edit again where it lost."""
     tx = workspace.tx
-    if not any(table.fillers or table.rewritten_by for table in workspace.mesh.tables.values()):
+    if not any(table.fillers or table.rewritten_by or table.sweeps for table in workspace.mesh.tables.values()):
         return
     while may_write(workspace.context) and (page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE)):
         state.seen_conflict = page[-1].change
@@ -50,36 +63,64 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
 
 
 def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
-    """Resolve a conflict unless users wrote both sides. Return the write that this takes, if any."""
-    table, column = workspace.tables[conflict.table_no], conflict.column
-    provenance, stored = workspace.provenance(table), store_rows.load(workspace.tx, table, conflict.key_bytes)
-    ours, theirs = (_is_generated(provenance, column, side) for side in (conflict.ours, conflict.theirs))
-    if stored is None or not (ours or theirs):
+    """Let an edit win over a migration's value, and end their conflict if that loses nothing. Return the writes."""
+    table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
+    provenance, sides = workspace.provenance(table), (conflict.ours, conflict.theirs)
+    if not any(provenance.came_with_migration(each.rank) for each in sides):
         return []
-    has_won, changes = conflict.ours.rank > conflict.theirs.rank, []
-    if ours and theirs and column in provenance.rewritten:  # they differ because only one started from the last edit
-        editor = _last_editor(workspace, conflict)
-        if editor not in (conflict.ours.rank[SITE_OF_RANK], conflict.theirs.rank[SITE_OF_RANK]):
-            return []
-        ours = editor != conflict.ours.site
-        theirs = not ours
-    elif column in provenance.rewritten:
-        if theirs and _converts_unseen_edit(workspace, conflict):
-            return []
-    elif column and ours != theirs and _filler_may_be_computed(workspace, conflict, stored, is_ours=ours):
+    stored = store_rows.load(workspace.tx, table, row[1])
+    if stored is None:
         return []
-    if has_won and not theirs:
-        return []  # the other device restores its edit, which ends the conflict
-    if not has_won and not ours:
-        if conflict.derived and conflict.ours.site != workspace.context.site:
-            return []
-        is_current = (stored.latest if column is None else stored.state.columns.get(column)) == conflict.theirs.rank
-        is_old_format = column is not None and provenance.order(conflict.ours.rank) is Order.OLDER
-        if not (is_current and conflict.ours.kept) or is_old_format or (column is None and conflict.ours.is_write):
-            return []
-        changes = [table.change(stored.values, None if column is None else {column: conflict.ours.value})]
-    conflict_store.resolve(workspace.tx, conflict.id, _REASON)
-    return changes
+    conversions = Conversions(workspace, row, stored)
+    migrated = _migrated_side(workspace, conflict, stored, conversions)
+    if migrated is None or any(conversions.is_lost_value(each.rank) for each in sides):
+        return []
+    edit = conflict.theirs if migrated is conflict.ours else conflict.ours
+    is_harmless = all(conversions.yields_to_event(*cell, edit.rank) for cell in _cells(column, migrated))
+    changes = []
+    if edit.rank < migrated.rank:
+        is_current = (stored.latest if column is None else stored.state.columns.get(column)) == migrated.rank
+        can_write = provenance.order(edit.rank) is not Order.OLDER if column else is_harmless and not edit.is_write
+        if not (edit.site == workspace.context.site and is_current and edit.kept and can_write):
+            return []  # only its author restores an edit
+        changes = [table.change(stored.values, None if column is None else {column: edit.value})]
+    if is_harmless or (changes and not conflict.derived):
+        conflict_store.resolve(workspace.tx, conflict.id, _REASON)
+    if is_harmless or column is None or not changes:
+        return changes
+    view = RowView(workspace, row, stored, {column: edit.value}, changes)
+    view.add_conflict(column, Version(edit.rank, edit.value), Version(migrated.rank, stored.values.get(column)))
+    return view.changes()
+
+
+def _migrated_side(workspace: Workspace, conflict: Conflict, stored: StoreRow, conversions: Conversions) -> Side | None:
+    """Return the side that should give way because it seems to be only a migration's, or None."""
+    provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column
+
+    def seems_generated(side: Side, rival: Side) -> bool:
+        cells = _cells(column, side)
+        return bool(cells) and all(
+            provenance.seems_generated(*cell) or conversions.was_reproduced(*cell, rival.rank) for cell in cells
+        )
+
+    loser, winner = sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
+    found = [side for side, rival in ((loser, winner), (winner, loser)) if seems_generated(side, rival)]
+    if not found or column is None:
+        return next(iter(found), None)
+    if len(found) > 1:
+        # They may differ because only one started from the last edit.
+        if column in provenance.rewritten and not conflict.derived:
+            return {loser.site: winner, winner.site: loser}.get(_last_editor(workspace, conflict) or b"")
+        for side, rival in ((loser, winner), (winner, loser)):
+            if conversions.yields_to_event(column, side.rank, side.value, rival.rank):
+                return side
+        return winner if _last_editor(workspace, conflict) == loser.site != winner.site else None
+    is_ours = found[0] is conflict.ours
+    if column in provenance.rewritten:
+        is_unclear = not (conflict.derived or is_ours) and _converts_unseen_edit(workspace, conflict)
+    else:
+        is_unclear = _filler_may_be_computed(workspace, conflict, stored, is_ours=is_ours)
+    return None if is_unclear else found[0]
 
 
 def _filler_may_be_computed(workspace: Workspace, conflict: Conflict, stored: StoreRow, *, is_ours: bool) -> bool:
@@ -96,7 +137,9 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
     events = whole_rows.history(workspace.tx, conflict.table_no, conflict.key_bytes)
     written = (each for each in reversed(events) if each.columns and column in each.columns)
-    edits = (each for each in written if not provenance.is_generated(column, each.rank, (each.columns or {})[column]))
+    edits = (
+        each for each in written if not provenance.seems_generated(column, each.rank, (each.columns or {})[column])
+    )
     return next((each.site for each in edits), None)
 
 
@@ -110,6 +153,8 @@ def _converts_unseen_edit(workspace: Workspace, conflict: Conflict) -> bool:
     )
 
 
-def _is_generated(provenance: Provenance, column: str | None, side: Side) -> bool:
-    cells: Any = side.value if column is None else {column: side.value}
-    return side.kept and bool(cells) and all(provenance.is_generated(k, side.rank, v) for k, v in cells.items())
+def _cells(column: str | None, side: Side) -> list[tuple[str, Rank, Any]]:
+    """Return the column, rank and value of each cell that a side has written."""
+    values: Any = side.value if column is None else {column: side.value}
+    ranks = side.cells or {}
+    return [(name, ranks.get(name, side.rank), value) for name, value in (values or {}).items()] if side.kept else []

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from meshnode.features.adoption.migrations.versions import Period, Version, Versions
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
-from meshnode.model.schema_records import FileTable, TableDefinition
+from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Queryable
@@ -18,7 +17,8 @@ class MeshTable:
 
     def __init__(self, versions: Versions) -> None:
         self.by_site: dict[bytes, TableDefinition] = {}
-        self.fillers: dict[str, dict[bytes, Any]] = {}  # by column and site
+        self.fillers: dict[str, dict[bytes, ColumnDefinition]] = {}  # by column and site
+        self.sweeps: dict[str, dict[bytes, set[bytes]]] = {}  # the sites, by column and version id
         self.rewritten_by: dict[str, set[Version]] = {}  # by column
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self.choices: dict[bytes, list[bytes]] = {}  # the members that have decided each UNIQUE clash
@@ -32,7 +32,9 @@ class MeshTable:
             self.choices.setdefault(choice, []).append(site)
         for column in definition.columns:
             if column.filler is not None:
-                self.fillers.setdefault(column.name, {})[site] = column.filler
+                self.fillers.setdefault(column.name, {})[site] = column
+            for version_id in column.swept_by:
+                self.sweeps.setdefault(column.name, {}).setdefault(version_id, set()).add(site)
             for version in filter(None, map(self._versions.by_id.get, column.rewritten_by)):
                 self.rewritten_by.setdefault(column.name, set()).add(version)
 

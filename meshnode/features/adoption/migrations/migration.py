@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import sqlite3
-from collections import Counter
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file import app_file, ledgers, schema
-from meshnode.features.adoption.migrations import announce, columns, renames
+from meshnode.features.adoption.migrations import announce, columns, evidence, renames
 from meshnode.features.adoption.migrations.versions import Version
 from meshnode.features.adoption.session import Session
 from meshnode.features.adoption.sync import base_rows, bindings
@@ -24,7 +23,6 @@ from meshnode.store.tables.adopted_files import FileState, Queue
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
 _PROMPT_MS: Final = 10_000
-_REWRITES_KEPT: Final = 16
 
 
 def await_version(session: Session, db: sqlite3.Connection) -> None:
@@ -55,6 +53,8 @@ class Migration:
         self._extended = [table for table in session.tables if session.bindings[table.no].added]
         names = (name for name in schema.application_tables(db) if isinstance(name, str))
         self._table_names = [name for name in names if 0 < len(name.encode()) <= NAME_BYTES]
+        after, tables = (session.state.note or (0,))[0], session.tables if self.changes_version else ()
+        self._updates = {table.no: app_file.largest_update(db, table.app, after) for table in tables}
         self.exact = self._is_exact()
 
     def study_new_columns(self) -> None:
@@ -63,7 +63,7 @@ class Migration:
             self._study(table)
 
     def _is_exact(self) -> bool:
-        """Return whether the snapshot has only the migration's writes, and nothing that a user typed."""
+        """Return whether the node saw the migration run, and no row was written twice. A user may still have typed."""
         session, db = self._session, self._db
         after = (session.state.note or (0,))[0]
         if not (self.changes_version and session.saw_migration):
@@ -81,7 +81,9 @@ class Migration:
         after = clock = workspace.context.clock
         if version is not None and self.changes_version:
             for table in session.tables:
-                _record_rewrites(workspace, table, Version.of(version))
+                updated, has_other_notes = self._updates[table.no]
+                if evidence.record_rewrites(workspace, table, Version.of(version), updated):
+                    self.exact &= not (has_other_notes or _has_unsigned_edits(workspace, table))
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
         for table in session.tables if self.changes_version else self._extended:
@@ -89,6 +91,8 @@ class Migration:
         migrated = self.changes_version or bool(self._extended)
         created, dropped = self._changed_tables(workspace, state)
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
+        for table in self._extended:
+            evidence.record_fillers(workspace, table, until_ms)
         change = VersionChange(session.file_no, version, after, migrated, until_ms, self.exact and after == clock)
         announce.announce_version(workspace, replace(change, created=created, dropped=dropped))
         announce.announce_tables(workspace, session.options)
@@ -134,21 +138,8 @@ class Migration:
         return default if found is None and columns.is_small(default) else found
 
 
-def _record_rewrites(workspace: Workspace, table: BoundTable, version: Version) -> None:
-    """Remember the old columns that changed in several rows, or in the only one."""
-    binding, changed = workspace.bindings[table.no], Counter[str]()
-    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
-        if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            changed.update(set(base.unsigned.unproven).difference(binding.added, base.unsigned.postponed))
-    if changed:
-        least = min(2, base_rows.count_shown(workspace.tx, table.no))
-        rewritten = {
-            name: [*binding.rewritten_by.get(name, []), version.id][-_REWRITES_KEPT:]
-            for name, rows in sorted(changed.items())
-            if rows >= least
-        }
-        after = replace(binding, rewritten_by={**binding.rewritten_by, **rewritten})
-        bindings.save(workspace.tx, table.no, workspace.file_no, after)
+def _has_unsigned_edits(workspace: Workspace, table: BoundTable) -> bool:
+    return any(base.unsigned and base.unsigned.written for _, base in base_rows.unsigned_rows(workspace.tx, table.no))
 
 
 def _date_early(workspace: Workspace, table: BoundTable) -> None:

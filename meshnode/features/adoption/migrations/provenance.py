@@ -1,14 +1,15 @@
 """Judge a table's events from the viewpoint of one file: by the version at which they were written, and by their cause.
 
-docs/working-copies.md has the rules that use these answers.
+docs/working-copies.md has the rules that use these answers. A `seems_` answer is a guess. It may choose the value that
+is shown, but never justifies leaving out a conflict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Any
 
-from meshnode.features.adoption.file.tables import same_value
+from meshnode.features.adoption.file.tables import is_time_or_random, same_value
 from meshnode.features.adoption.migrations.mesh_schema import MeshTable
 from meshnode.features.adoption.migrations.versions import Order, Version, Versions
 from meshnode.merge.rows import RowState
@@ -57,9 +58,18 @@ class Provenance:
         """Return whether an event's author has yet to migrate to the file's version."""
         return self._versions.compare(self._table.version_at(rank[SITE_OF_RANK]), self._own) is Order.OLDER
 
-    def has_just_rewritten(self, rewritten_by: Collection[bytes]) -> bool:
-        """Return whether the file's latest migration is among those that rewrote a column here."""
-        return self._own is not None and self._own.id in rewritten_by
+    def own_sweep(self, column: str, site: bytes) -> bytes | None:
+        """Return the id of the file's version if this site's migration to it swept a column, or else None."""
+        return self._sweep(column, site, self._own)
+
+    def sweep_of(self, column: str, rank: Rank) -> bytes | None:
+        """Return the id of the version whose sweep wrote an event, or None if another statement may have."""
+        is_exact = column in self._table.sweeps and self.came_with_exact_migration(rank)
+        return self._sweep(column, rank[SITE_OF_RANK], self._version(rank)) if is_exact else None
+
+    def is_confirmed(self, column: str, sweep: bytes | None) -> bool:
+        """Return whether two devices have swept a column on the way to this version, so that no user did it."""
+        return sweep is not None and len(self._table.sweeps.get(column, {}).get(sweep, ())) > 1
 
     def came_with_migration(self, rank: Rank) -> bool:
         """Return whether an event was captured together with a migration. It may still be something a user typed."""
@@ -67,21 +77,43 @@ class Provenance:
         return period is not None and period.starts_with(hlc_of_rank(rank))
 
     def came_with_exact_migration(self, rank: Rank) -> bool:
-        """Return whether an event was captured together with a migration, and with nothing that a user typed."""
+        """Return whether an event was captured together with a migration, and with no sign of other writes."""
         period = self._table.period(rank)
         return period is not None and period.change.exact and period.starts_with(hlc_of_rank(rank))
 
     def is_generated(self, column: str, rank: Rank, value: Any) -> bool:
-        """Return whether a value was made by a migration, and not by a user, so that nothing is lost without it."""
-        period = self._table.period(rank) if column in self._table.rewritten_by else None
-        if period is not None and period.change.exact and period.version in self._table.rewritten_by[column]:
-            return period.starts_with(hlc_of_rank(rank))
-        return self.is_filler(column, rank, value)
+        """Return whether a value is known to be a migration's. It may still be a converted edit."""
+        return self.is_confirmed(column, self.sweep_of(column, rank)) or self.is_filler(column, rank, value)
+
+    def seems_generated(self, column: str, rank: Rank, value: Any) -> bool:
+        """Return whether a value is more likely a migration's than a user's."""
+        if self.came_with_exact_migration(rank) and self._version(rank) in self._table.rewritten_by.get(column, ()):
+            return True
+        return self.seems_filler(column, rank, value) or self.is_generated(column, rank, value)
 
     def is_filler(self, column: str, rank: Rank, value: Any) -> bool:
-        """Return whether an event gave a new column the value that its author's migration put in every row."""
-        filler = self._table.fillers.get(column, {}).get(rank[SITE_OF_RANK])
-        return filler is not None and same_value(value, filler) and self.came_with_migration(rank)
+        """Return whether an event is known to have only filled a new column."""
+        return self.seems_filler(column, rank, value) and self.fills(column, value)
+
+    def seems_filler(self, column: str, rank: Rank, value: Any) -> bool:
+        """Return whether an event gave a new column the value that its author found in most rows."""
+        defined = self._table.fillers.get(column, {}).get(rank[SITE_OF_RANK])
+        if defined is None or 0 < defined.filled_ms < hlc_of_rank(rank).physical:
+            return False
+        return same_value(value, defined.filler) and self.came_with_migration(rank)
+
+    def fills(self, column: str, value: Any) -> bool:
+        """Return whether the migration that adds a column is known to give this value to the existing rows."""
+        defined = self._table.fillers.get(column, {}).values()
+        if value is not None and any(same_value(value, each.default) for each in defined):
+            return True
+        agreeing = [each for each in defined if same_value(value, each.filler)]
+        if not any(each.filled_all for each in agreeing):
+            return False
+        if len(defined) == 1:  # the migration had to supply a value
+            return agreeing[0].not_null and agreeing[0].default is None
+        varying = sum(each.filled_all and is_time_or_random(each.filler) for each in defined)
+        return len(agreeing) > 1 or (varying > 1 and is_time_or_random(value))
 
     def left_null(self, state: RowState, columns: Iterable[str]) -> list[str]:
         """Return the columns that have no event although an author of the row has them. An insert omits its nulls."""
@@ -92,7 +124,10 @@ class Provenance:
 
     def fillers(self, column: str) -> list[Any]:
         """Return the values with which members' migrations have filled a column, in the same order on every device."""
-        return [value for _, value in sorted(self._table.fillers.get(column, {}).items())]
+        return [each.filler for _, each in sorted(self._table.fillers.get(column, {}).items())]
+
+    def _sweep(self, column: str, site: bytes, version: Version | None) -> bytes | None:
+        return version.id if version and site in self._table.sweeps.get(column, {}).get(version.id, ()) else None
 
     def _version(self, rank: Rank) -> Version | None:
         period = self._table.period(rank)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from itertools import pairwise
@@ -106,6 +106,18 @@ class Versions:
         """Return the version that a file had before its current one, or None if it is unknown."""
         versions = [each.version for each in self._periods.get((site, file), ())]
         return next((each for each in reversed(versions) if each != versions[-1]), None)
+
+    def shared_upgrades(self, site: bytes, file: int) -> Iterator[tuple[Period, bytes, Period]]:
+        """Yield each upgrade of a file with every other member's upgrade that ran some of the same migrations."""
+        for before, own in self._upgrades_of(site, file):
+            for other_site, other_file in self._periods:
+                for other_before, other in self._upgrades_of(other_site, other_file) if other_site != site else ():
+                    if self.compare(before, other.version) is self.compare(other_before, own.version) is Order.OLDER:
+                        yield own, other_site, other
+
+    def _upgrades_of(self, site: bytes, file: int) -> Iterator[tuple[Version | None, Period]]:
+        steps = pairwise(self._periods.get((site, file), ()))
+        return ((old.version, new) for old, new in steps if new.change.migrated and old.version != new.version)
 
     def compare(self, one: Version | None, other: Version | None) -> Order:
         """Return how the first version relates to the second."""

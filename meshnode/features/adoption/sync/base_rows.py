@@ -47,7 +47,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     action: Action
     written: list[str] = []
     unproven: list[str] = []  # columns that may be outdated rather than written, so the mesh's value wins
-    exact: bool = False  # only migrations have changed those columns
+    exact: bool = False  # those columns changed only in snapshots that showed no sign of typing
     postponed: list[str] = []  # those of them that an earlier migration changed, and the latest did not
     nulls: list[str] = []  # cells of a found row that the mesh left null, which the file may not have seen
     new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one

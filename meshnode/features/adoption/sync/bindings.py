@@ -60,6 +60,8 @@ class Binding(msgspec.Struct, frozen=True):
     renamed: dict[str, str] = {}  # the former name of each column that took over another's values
     fillers: dict[str, Any] = {}  # the value that a migration gave to each column when it added it
     rewritten_by: dict[str, list[bytes]] = {}  # the ids of the versions that rewrote each column
+    swept_by: dict[str, list[bytes]] = {}  # and of those that changed it with one statement for every row
+    filled: dict[str, tuple[int, bool]] = {}  # when each column got its filler, and whether every row had it
 
 
 _decode = msgspec.msgpack.Decoder(Binding).decode
@@ -282,7 +284,8 @@ def _binding(
     definition = repr((types, table.uniques, table.references, sorted(table.checked)))
     binding = Binding(table.name, definition, list(table.key_names), list(table.columns), Scan.MATCH)
     if earlier is not None:
-        histories = {"renamed": earlier.renamed, "fillers": earlier.fillers, "rewritten_by": earlier.rewritten_by}
+        fields = ("renamed", "fillers", "rewritten_by", "swept_by", "filled")
+        histories = {field: getattr(earlier, field) for field in fields}
         kept = {field: {k: v for k, v in each.items() if k in table.columns} for field, each in histories.items()}
         lost = sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in table.columns)})
         binding = msgspec.structs.replace(binding, once_dropped=lost, **kept)

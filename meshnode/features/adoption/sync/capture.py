@@ -31,7 +31,7 @@ from meshnode.store.tables.token_keys import birth_token
 class VersionChanged(NamedTuple):
     """What is known about a snapshot in which the file's version has changed."""
 
-    exact: bool  # it has only the migration's writes
+    exact: bool  # the node saw the migration run, and no row was written twice
     seeds: Seeds
 
 

@@ -11,8 +11,10 @@ from typing import Any
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption.file.tables import Values, differing, same_after_conversion, same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.doubts import Doubt
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
@@ -52,10 +54,11 @@ class Contest:
     def __init__(
         self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, at_ms: int, losers: Losers
     ) -> None:
-        self._tx, self._site = workspace.tx, workspace.context.site
+        self._tx, self._context, self._site = workspace.tx, workspace.context, workspace.context.site
         self._row, self._base, self._stored, self._at_ms, self._losers = row, base, stored, at_ms, losers
         self._table, self._binding = workspace.tables[row[0]], workspace.bindings[row[0]]
         self._provenance = workspace.provenance(self._table)
+        self._conversions = Conversions(workspace, row, stored)
         self._defaults = workspace.implied_defaults(self._table)
 
     def delete_wins(self) -> bool:
@@ -65,13 +68,15 @@ class Contest:
             name
             for name in differing(stored.values, self._base.values, self._table.app.columns)
             if name in stored.values or (stored.whole and name not in self._binding.renamed)
-            if not self._provenance.is_generated(name, stored.newest([name]), stored.values.get(name))
+            if not self._yields(name, stored.newest([name]))
         ]
         if not edited:
             return True
         rank = stored.newest(edited)
         self._losers.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
-        return written_ms(rank) <= self._at_ms or not stored.whole
+        seems_generated = self._provenance.seems_generated
+        typed = [name for name in edited if not seems_generated(name, stored.newest([name]), stored.values.get(name))]
+        return not typed or written_ms(stored.newest(typed)) <= self._at_ms or not stored.whole
 
     def row_wins(self, unsigned: Unsigned, row: Values) -> bool:
         """Return whether the file's row beats the store's delete."""
@@ -86,7 +91,8 @@ class Contest:
             for name in differing(self._stored.values, row, edited):
                 self.record(name, row.get(name), self._stored.newest([name]))
             return True
-        if changed := {name: row[name] for name in unsigned.unproven if row.get(name) is not None}:
+        names = (name for name in unsigned.unproven if row.get(name) is not None)
+        if changed := {name: row[name] for name in names if not self._is_generated(unsigned, name, row[name])}:
             self._losers.doubts.append(Doubt(self._row, None, self._ours(row), Version(tombstone, None), changed))
         return False
 
@@ -95,10 +101,15 @@ class Contest:
         theirs = self._stored.values.get(name)
         if name in unsigned.unproven:
             return self._unproven_wins(unsigned, name, value, rank)
-        if same_value(theirs, self._base.values.get(name)) or self._provenance.is_generated(name, rank, theirs):
+        if same_value(theirs, self._base.values.get(name)) or self._yields(name, rank):
+            return True
+        sweep = self._provenance.sweep_of(name, rank)
+        is_local = sweep is not None and not derives_conflict_with(self._context, self._tx, rank)
+        if is_local and self._conversions.started_from(name, rank, self._base.values):
+            self._losers.doubts.append(self._doubt(name, value, rank)._replace(sweep=sweep))
             return True
         self.record(name, value, rank)
-        return written_ms(rank) <= self._at_ms
+        return written_ms(rank) <= self._at_ms or self._provenance.seems_generated(name, rank, theirs)
 
     def first_value_wins(self, unsigned: Unsigned, name: str, value: Any) -> bool:
         """Return whether to sign a migration's value for a cell that has no event.
@@ -114,7 +125,7 @@ class Contest:
         ]
         if missed:
             self._losers.outdated.append(name)
-            if not unsigned.exact:
+            if not (unsigned.exact and self._provenance.own_sweep(name, self._site)):
                 theirs = Version(max(missed), None)
                 self._losers.doubts.append(Doubt(self._row, name, self._ours(value), theirs, {name: value}))
         return not missed
@@ -126,7 +137,7 @@ class Contest:
 
     def _unproven_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
         """Decide about a value that may be outdated, or may come from a migration."""
-        provenance, binding, theirs = self._provenance, self._binding, self._stored.values.get(name)
+        provenance, binding = self._provenance, self._binding
         order, is_new = provenance.order(rank), name not in self._base.values
         if order.is_ahead:
             self._losers.postponed.append(name)
@@ -141,33 +152,64 @@ class Contest:
             return False
         if is_new and order is Order.OLDER and name in binding.once_dropped:
             return True  # the store's value belongs to an earlier column with this name
-        if same_value(value, binding.fillers.get(name, ...)):
-            return is_new and self._computed_filler_wins(name, value, rank)
-        if is_new and provenance.is_filler(name, rank, theirs):
+        if is_new and (wins := self._wins_by_filler(name, value, rank)) is not None:
+            return wins
+        if provenance.came_with_migration(rank) and self._has_unseen_edit(name, rank):
+            self._record_unless_generated(name, value, rank)
             return True
-        with_migration = provenance.came_with_migration(rank)
-        if with_migration and self._has_unseen_edit(name, rank):
-            if not provenance.is_generated(name, rank, theirs):
-                self.record(name, value, rank)
-            return True
-        if is_new or not (unsigned.exact and provenance.has_just_rewritten(binding.rewritten_by.get(name, ()))):
-            exact = unsigned.exact and with_migration and name not in binding.renamed
-            doubt = Doubt(self._row, name, self._ours(value), Version(rank, theirs), {name: value})
-            self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name), exact=exact))
+        if not self._is_generated(unsigned, name, value):
+            doubt = self._doubt(name, value, rank)._replace(sweep=self._sweep(unsigned, name))
+            self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name)))
         return False
 
-    def _computed_filler_wins(self, name: str, value: Any, rank: Rank) -> bool:
-        """Decide about a filler that the migration may have computed, from an edit that the store's value missed."""
+    def _is_generated(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+        """Return whether one of the file's unproven values is known to be the migration's."""
+        is_filler = name not in self._base.values and self._provenance.fills(name, value)
+        return is_filler or self._provenance.is_confirmed(name, self._sweep(unsigned, name))
+
+    def _sweep(self, unsigned: Unsigned, name: str) -> bytes | None:
+        """Return the id of the version whose sweep alone has changed the file's value, or None."""
+        is_copy = name not in self._base.values and name in self._binding.renamed
+        if unsigned.action is not Action.UPDATE or not unsigned.exact or is_copy or name in unsigned.written:
+            return None
+        return self._provenance.own_sweep(name, self._site)
+
+    def _yields(self, name: str, rank: Rank) -> bool:
+        """Return whether the store's value is a migration's, and holds no edit that the file has missed."""
+        return self._conversions.yields_to_file(name, rank, self._stored.values.get(name), self._base.values)
+
+    def _wins_by_filler(self, name: str, value: Any, rank: Rank) -> bool | None:
+        """Decide about a new column in which one value may be a filler. Return None if neither seems to be."""
         provenance, theirs = self._provenance, self._stored.values.get(name)
-        if not (
-            provenance.came_with_migration(rank) and has_edited_dropped(self._table, self._stored, self._site, rank)
-        ):
+        is_known = provenance.fills(name, value)
+        if not is_known and provenance.is_filler(name, rank, theirs):
+            return True
+        if is_known or same_value(value, self._binding.fillers.get(name, ...)):
+            if self._may_be_computed(name, rank):
+                self._record_unless_generated(name, value, rank)
+                return provenance.came_with_exact_migration(rank)
+            if not is_known:
+                self._losers.doubts.append(self._doubt(name, value, rank))
             return False
-        if provenance.is_filler(name, rank, theirs):
-            return False
-        if not provenance.came_with_exact_migration(rank):  # a user may have typed the store's value
+        if provenance.seems_filler(name, rank, theirs):
             self.record(name, value, rank)
-        return provenance.came_with_exact_migration(rank)
+            return True
+        return None
+
+    def _may_be_computed(self, name: str, rank: Rank) -> bool:
+        """Return whether the file's filler may follow from an edit that the store's value missed."""
+        return (
+            self._provenance.came_with_migration(rank)
+            and has_edited_dropped(self._table, self._stored, self._site, rank)
+            and not self._provenance.seems_filler(name, rank, self._stored.values.get(name))
+        )
+
+    def _record_unless_generated(self, name: str, value: Any, rank: Rank) -> None:
+        if not self._yields(name, rank):
+            self.record(name, value, rank)
+
+    def _doubt(self, name: str, value: Any, rank: Rank) -> Doubt:
+        return Doubt(self._row, name, self._ours(value), Version(rank, self._stored.values.get(name)), {name: value})
 
     def _is_first_to_migrate(self, name: str, rank: Rank) -> bool:
         """Return whether the store still has the value that this file's migration started from."""

@@ -18,6 +18,7 @@ from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.conversions import Conversions
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.sync import limits
 from meshnode.features.adoption.sync.store_rows import StoreRow
@@ -119,12 +120,13 @@ class RowView:
 
     def _unseen_by_delete(self) -> Iterator[tuple[str, Rank]]:
         """Yield the cells in which a user's value has never been in the file."""
-        stored, provenance = self._stored, self._workspace.provenance(self._table)
+        stored = self._stored
         written = (name for name in self._table.app.columns if name in stored.values)
         changed = differing(stored.values, self._shown, list(written))
         cells = {name: (stored.state.columns[name], stored.values[name]) for name in changed}
+        conversions = Conversions(self._workspace, self._row, stored)
         for name, (rank, value) in {**cells, **self._in_later_columns()}.items():
-            if not provenance.is_generated(name, rank, value):
+            if not conversions.yields_to_file(name, rank, value, self._shown):
                 yield name, rank
 
     def _in_later_columns(self) -> dict[str, tuple[Rank, Any]]:

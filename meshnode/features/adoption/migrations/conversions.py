@@ -1,0 +1,108 @@
+"""Decide whether a value that a migration wrote can be replaced without a conflict.
+
+It is not enough that a migration wrote it. It may be the converted form of an edit that the other writer never saw.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+from meshnode.engine.core.ancestry_periods import periods
+from meshnode.features.adoption.file.tables import Values, same_value
+from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.merge.heads import Kind, Write
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.store.log import schema_records
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import HeadReader
+
+
+class Conversions:
+    """Answers from the log of one row, which is read only if needed."""
+
+    def __init__(self, workspace: Workspace, row: RowId, stored: StoreRow) -> None:
+        self._workspace, self._row, self._stored = workspace, row, stored
+        self._table = workspace.tables[row[0]]
+        self._provenance = workspace.provenance(self._table)
+
+    def yields_to_file(self, column: str, rank: Rank, value: Any, shown: Values) -> bool:
+        """Return whether a value holds nothing new for a file that has shown this version of the row."""
+        if self._provenance.is_filler(column, rank, value):
+            return True
+        return self._provenance.is_generated(column, rank, value) and self.started_from(column, rank, shown)
+
+    def yields_to_event(self, column: str, rank: Rank, value: Any, rival: Rank) -> bool:
+        """Return whether a value holds nothing new for the author of a concurrent event."""
+        if self._provenance.is_filler(column, rank, value) or self.was_reproduced(column, rank, value, rival):
+            return True
+        is_generated = self._provenance.is_generated(column, rank, value)
+        return is_generated and self._has_seen_input(column, rank, self._writes.get(rival))
+
+    def was_reproduced(self, column: str, rank: Rank, value: Any, rival: Rank) -> bool:
+        """Return whether the rival's author got the same value from its own migration, and has replaced it."""
+        return self._provenance.came_with_migration(rank) and any(
+            self._provenance.came_with_migration(each.rank) and same_value(each.cells[column], value)
+            for each in self._upserts(column)
+            if each.site == rival[SITE_OF_RANK] != rank[SITE_OF_RANK] and each.rank < rival
+        )
+
+    def started_from(self, column: str, rank: Rank, shown: Values) -> bool:
+        """Return whether a migration's event converted no edit that this version of the row lacks."""
+        equal = [each for each in self._upserts(column) if same_value(each.cells[column], shown.get(column))]
+        return self._has_seen_input(column, rank, equal[0] if equal else None)
+
+    def is_lost_value(self, rank: Rank) -> bool:
+        """Return whether an event only keeps a value that had lost before it was signed."""
+        return rank in self._writes and self._writes[rank].kind is Kind.ANNOTATION
+
+    def _has_seen_input(self, column: str, rank: Rank, viewer: Write | None) -> bool:
+        result, ranks = self._writes.get(rank), self._stored.state.columns
+        if result is None or result.kind is not Kind.UPSERT:
+            return False
+        inputs = [
+            each
+            for each in self._upserts(column)
+            if _includes(result, each, column)
+            and not self._provenance.is_generated(column, each.rank, each.cells[column])
+        ]
+        if self._may_lack_events(inputs[0].rank if inputs else min(self._writes), rank):
+            return False
+        if inputs:
+            return viewer is not None and all(_includes(viewer, each, column) for each in inputs)
+        # A new column may be computed from one that is gone.
+        sources = (each for name, each in ranks.items() if name not in self._table.cells)
+        site = self._workspace.context.site if viewer is None else viewer.site
+        return all(each == min(self._writes) or each[SITE_OF_RANK] == site for each in sources)
+
+    def _may_lack_events(self, after: Rank, before: Rank) -> bool:
+        """Return whether some device may have compacted away a write between these two."""
+        table = self._table
+        return any(
+            (cut.schema, cut.table) == (table.schema, table.name)
+            and cut.issued >= hlc_of_rank(before)
+            and cut.until_ms >= written_ms(after)
+            for _, cut in schema_records.cuts(self._workspace.tx)
+        )
+
+    def _upserts(self, column: str) -> list[Write]:
+        writes = self._writes.values()
+        return [each for each in writes if each.kind is Kind.UPSERT and each.is_logged and column in each.cells]
+
+    @cached_property
+    def _writes(self) -> dict[Rank, Write]:
+        """The row's writes, latest first."""
+        context, tx = self._workspace.context, self._workspace.tx
+        table = context.destination(tx, context.tables.numbered(tx, self._row[0]))
+        if table is None:
+            return {}
+        heads = HeadReader(tx, context.sites, table, periods(context, tx)).of_history(self._row[1], self._stored.state)
+        return {each.rank: each for each in heads.writes}
+
+
+def _includes(write: Write, other: Write, column: str) -> bool:
+    if write.claims is None or other.claims is None:
+        return other.rank <= write.rank
+    return other.rank in write.included(column)

@@ -1,0 +1,67 @@
+"""Record how a snapshot with a migration changed each column, so that members can compare their migrations."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.features.adoption.file.tables import same_value
+from meshnode.features.adoption.migrations.versions import Version
+from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.workspace import Workspace
+
+_VERSIONS_KEPT: Final = 16
+_PAGE_ROWS: Final = 256
+
+
+def record_rewrites(workspace: Workspace, table: BoundTable, version: Version, largest_update: int) -> bool:
+    """Remember the columns that changed. Return whether one statement, with that many rows, swept the table."""
+    binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
+    shown = existing = base_rows.count_shown(workspace.tx, table.no)
+    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
+        if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
+            changed.update(set(base.unsigned.unproven).difference(base.unsigned.postponed))
+        elif not base.hidden:
+            existing -= 1
+
+    def extended(versions: dict[str, list[bytes]], names: list[str]) -> dict[str, list[bytes]]:
+        return {**versions, **{name: [*versions.get(name, []), version.id][-_VERSIONS_KEPT:] for name in sorted(names)}}
+
+    rewritten = [name for name, rows in changed.items() if name not in binding.added and rows >= min(2, shown)]
+    swept = list(changed) if largest_update >= max(2, existing) else []
+    after = replace(
+        binding, rewritten_by=extended(binding.rewritten_by, rewritten), swept_by=extended(binding.swept_by, swept)
+    )
+    bindings.save(workspace.tx, table.no, workspace.file_no, after)
+    return bool(swept)
+
+
+def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> None:
+    """Remember when the new columns were filled, and whether every row has the filler.
+
+    Rows with other changes may have been edited since, so they count only if there are no others.
+    """
+    binding = bindings.read_binding(workspace.tx, table.no)
+    fillers = {name: value for name, value in binding.fillers.items() if name in binding.added}
+    rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
+    for base in _shown_rows(workspace, table) if fillers else ():
+        change, view = base.unsigned or Unsigned(Action.UPDATE), base.view
+        if change.action is Action.UPDATE:
+            is_edited = not {*change.written, *change.unproven}.issubset(binding.added)
+            rows[is_edited] += 1
+            filled.update((is_edited, name) for name, value in fillers.items() if same_value(view.get(name), value))
+    all_edited = not rows[False]
+    found = {name: (until_ms, rows.total() > 1 and filled[all_edited, name] == rows[all_edited]) for name in fillers}
+    bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, filled={**binding.filled, **found}))
+
+
+def _shown_rows(workspace: Workspace, table: BoundTable) -> Iterator[BaseRow]:
+    after = b""
+    while page := base_rows.page(workspace.tx, table.no, after, _PAGE_ROWS):
+        yield from (base for _, base in page if not base.hidden)
+        after = page[-1][0]

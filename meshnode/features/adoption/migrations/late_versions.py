@@ -1,0 +1,107 @@
+"""Keep the values that a data migration may have converted twice, because its tool recorded the version late.
+
+The first device's results then passed for ordinary edits, and this file showed them before its own migration ran.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from meshnode.engine.apply.local_writes import LocalChange, write_captured
+from meshnode.features.adoption.file.tables import same_value
+from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.migrations.versions import Period
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.views import RowView
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.blobs import LargeValue
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import lost_name
+from meshnode.store.log import event_log
+from meshnode.store.tables import row_states, whole_rows
+
+LATE_MS: Final = 3_600_000  # how long before its version a write is suspected of being a migration's
+_PAGE: Final = 256
+
+
+def keep_first_results(workspace: Workspace) -> None:
+    """Record conflicts for the columns that this file and another both rewrote on their way to the same version."""
+    versions, own_site = workspace.mesh.versions, workspace.context.site
+    for own, site, other in versions.shared_upgrades(own_site, workspace.file_no):
+        if workspace.now_ms - own.change.until_ms > LATE_MS:
+            continue
+        for (table_no, column), ranks in _overwritten(workspace, site, other, own).items():
+            table, changes = workspace.tables[table_no], []
+            updated = [key for key, rank in ranks.items() if _updated_in_turn(workspace, table, key, column, rank)]
+            if len(updated) >= min(2, base_rows.count_shown(workspace.tx, table_no)):
+                changes = [each for key in updated for each in _keep(workspace, table, key, column, ranks[key])]
+            if changes:
+                write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes))
+
+
+def _overwritten(
+    workspace: Workspace, site: bytes, other: Period, own: Period
+) -> dict[tuple[int, str], dict[bytes, Rank]]:
+    """Return a member's last writes before its upgrade that this file replaced before its own, by column and key."""
+    tables = {(each.schema, each.name): each for each in workspace.tables.values()}
+    columns = {name: _unconverted(workspace, table, site, other) for name, table in tables.items()}
+    found: dict[tuple[int, str], dict[bytes, Rank]] = {}
+    for event in _events_before(workspace, site, other):
+        table = tables.get((event.schema, event.table))
+        state = table and row_states.get(workspace.tx, table.no, event.key_bytes)
+        if table is None or state is None:
+            continue
+        for column in sorted(columns[event.schema, event.table].intersection(event.columns or (), state.columns)):
+            winner = state.columns[column]
+            age_ms = own.change.until_ms - store_rows.written_ms(winner)
+            if winner[SITE_OF_RANK] == workspace.context.site and 0 <= age_ms <= LATE_MS:
+                found.setdefault((table.no, column), {}).setdefault(event.key_bytes, event.rank)
+    return found
+
+
+def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: Period) -> set[str]:
+    """Return the columns that a member's node did not see its migration rewrite."""
+    definition = workspace.mesh.table(table.schema, table.name).by_site.get(site)
+    if definition is None or definition.file is None or definition.file.file != upgrade.change.file:
+        return set()
+    version_id = upgrade.version and upgrade.version.id
+    names = {each.name for each in definition.columns if version_id not in (*each.rewritten_by, *each.swept_by)}
+    return names.intersection(table.app.columns)
+
+
+def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterator[Event]:
+    """Yield the events that a member signed shortly before a version change, latest first."""
+    site_no, change = workspace.context.sites.find(workspace.tx, site), upgrade.change
+    below = change.issued
+    while site_no is not None and (page := event_log.latest_below(workspace.tx, site_no, below, _PAGE)):
+        for event in page:
+            if event.hlc.physical < change.until_ms - LATE_MS:
+                return
+            yield event
+        below = page[-1].hlc
+
+
+def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> bool:
+    """Return whether an event updated an existing cell, and the only later write changed it again."""
+    events = [each for _, each in event_log.of_row(workspace.tx, table.no, key, annotations=True)]
+    if any(lost_name(column) in (each.columns or ()) and each.rank > rank for each in events):
+        return False  # its conflict is recorded already
+    writes = [(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
+    return len(writes) > 2 and writes[-2][0] == rank and not same_value(writes[-2][1], writes[-1][1])
+
+
+def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> list[LocalChange]:
+    stored = store_rows.load(workspace.tx, table, key)
+    if stored is None or not stored.whole:
+        return []
+    first = next(each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key) if each.rank == rank)
+    if isinstance(first[column], LargeValue):  # its content is gone
+        return []
+    view = RowView(workspace, (table.no, key), stored, {}, [])
+    second = Version(stored.state.columns[column], stored.values[column])
+    view.add_conflict(column, Version(rank, first[column]), second, [column])
+    return view.changes()
