@@ -62,10 +62,10 @@ def test_filler_never_beats_an_edit(key, bump, online, typist, unseen, tmp_path)
 
 
 @pytest.mark.parametrize("online", [False, True])
-def test_different_fillers_converge_without_conflicts(online, tmp_path):
+def test_fillers_from_the_clock_converge_without_conflicts(online, tmp_path):
     members = notes(tmp_path)
     for device in members:
-        run(device, add_field("TEXT", f"'at {device.number}'"))
+        run(device, add_field("TEXT", f"'2026-01-0{device.number} 12:00:00'"))
         if online:
             sync(*members)
     assert (len(set(column(members, "state"))), open_conflicts(*members)) == (1, [])

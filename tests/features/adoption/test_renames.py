@@ -96,8 +96,8 @@ def test_a_missed_rename_loses_no_edit(stopped, tmp_path):
     migrate(b, rebuild())
     marked = [key for (key,) in agreed([a, b], "SELECT id FROM note WHERE marked")]
     kept = [{each.detail.first.value, each.detail.second.value} for each in a.conflicts() + b.conflicts()]
-    # A node that was stopped cannot tell its migration's value from one that a user typed.
-    assert (marked, kept) == (([1, 4, 99], [{0, 1}]) if stopped else ([1, 99], []))
+    # A rebuilt table has no notes to tell the migration's value from one that a user typed.
+    assert (marked, kept) == (([1, 4, 99], [{0, 1}]) if stopped else ([1, 99], [{0, 1}]))
 
 
 def test_a_missed_rename_loses_no_edit_between_devices_that_migrate_apart(tmp_path):

@@ -157,13 +157,13 @@ def test_a_derived_column_follows_unshown_edits_of_its_source(delay, arrives_fir
 @pytest.mark.parametrize("delay", ["changeset", "content"])
 @pytest.mark.parametrize(("before", "after", "cents"), [("NULL", 5, 500), (1, "NULL", None)])
 def test_a_derived_column_follows_an_unshown_edit_from_or_to_null(delay, before, after, cents, tmp_path):
-    a, b = adopted(tmp_path, SCHEMA.format("TEXT"), f"INSERT INTO t VALUES (1, {before}, 'x')")
+    a, b = adopted(tmp_path, SCHEMA.format("TEXT"), f"INSERT INTO t VALUES (1, {before}, 'x'), (2, 2, 'x')")
     derive = DERIVE.replace("price * 100", "price * 100" if cents is None else "coalesce(price, 3) * 100")
-    write_unshown(a, b, delay, f"UPDATE t SET price = {after}, data = ?")
+    write_unshown(a, b, delay, f"UPDATE t SET price = {after}, data = ? WHERE id = 1")
     for device in (b, a):
         migrate(device, derive)
         deliver(a, b)
-    assert (agreed([a, b], "SELECT cents FROM t"), open_conflicts(a, b)) == ([(cents,)], [])
+    assert (agreed([a, b], "SELECT cents FROM t WHERE id = 1"), open_conflicts(a, b)) == ([(cents,)], [])
 
 
 def test_a_derived_value_that_may_have_been_typed_is_kept_as_a_conflict(tmp_path):
