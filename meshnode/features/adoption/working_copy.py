@@ -33,7 +33,7 @@ from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.adoption import undeclared_references
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, local_children, setup, writer
 from meshnode.features.adoption.file.app_file import Stamp
-from meshnode.features.adoption.migrations import follow_up, late_versions
+from meshnode.features.adoption.migrations import announce, follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_text
 from meshnode.features.adoption.migrations.migration import RECENT_MS, await_version
 from meshnode.features.adoption.preparation import Preparation
@@ -162,6 +162,7 @@ class WorkingCopy:
         is_migrated = version not in (None, session.state.version)
         if is_migrated:
             self._sign_all()
+            session.run(lambda workspace: announce.end_migration(workspace, workspace.now_ms + 1))
         if is_migrated and was_behind:
             # Rows are about to stop waiting, but the tool may still be at work, as Django is with its permissions.
             app_file.wait_until_quiet(db, session.host.pause, RECENT_MS / 1000)

@@ -79,13 +79,9 @@ class Conversions:
 
     def _may_lack_events(self, after: Rank, before: Rank) -> bool:
         """Return whether some device may have compacted away a write between these two."""
-        table = self._table
-        return any(
-            (cut.schema, cut.table) == (table.schema, table.name)
-            and cut.issued >= hlc_of_rank(before)
-            and cut.until_ms >= written_ms(after)
-            for _, cut in schema_records.cuts(self._workspace.tx)
-        )
+        tx, table, members = self._workspace.tx, self._table, self._workspace.context.membership.by_site
+        cuts = filter(None, (schema_records.cut_by(tx, site, table.schema, table.name) for site in members))
+        return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
 
     def _upserts(self, column: str) -> list[Write]:
         writes = self._writes.values()

@@ -136,11 +136,11 @@ def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
     """Return the author of a cell's latest value that no migration made. This scans the log."""
     provenance, column = workspace.provenance(workspace.tables[conflict.table_no]), conflict.column or ""
     events = whole_rows.history(workspace.tx, conflict.table_no, conflict.key_bytes)
-    written = (each for each in reversed(events) if each.columns and column in each.columns)
-    edits = (
-        each for each in written if not provenance.seems_generated(column, each.rank, (each.columns or {})[column])
-    )
-    return next((each.site for each in edits), None)
+    for event in reversed(events):
+        cells = event.columns or {}
+        if column in cells and not provenance.seems_generated(column, event.rank, cells[column]):
+            return event.site
+    return None
 
 
 def _converts_unseen_edit(workspace: Workspace, conflict: Conflict) -> bool:

@@ -19,7 +19,7 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import U64_MAX, Rank
 from meshnode.model.tokens import lost_name
 from meshnode.store.log import event_log
 from meshnode.store.tables import row_states, whole_rows
@@ -52,7 +52,7 @@ def _overwritten(
     found: dict[tuple[int, str], dict[bytes, Rank]] = {}
     for event in _events_before(workspace, site, other):
         table = tables.get((event.schema, event.table))
-        state = table and row_states.get(workspace.tx, table.no, event.key_bytes)
+        state = None if table is None else row_states.get(workspace.tx, table.no, event.key_bytes)
         if table is None or state is None:
             continue
         for column in sorted(columns[event.schema, event.table].intersection(event.columns or (), state.columns)):
@@ -76,7 +76,7 @@ def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: 
 def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterator[Event]:
     """Yield the events that a member signed shortly before a version change, latest first."""
     site_no, change = workspace.context.sites.find(workspace.tx, site), upgrade.change
-    below = change.issued
+    below = change.issued._replace(logical=U64_MAX)
     while site_no is not None and (page := event_log.latest_below(workspace.tx, site_no, below, _PAGE)):
         for event in page:
             if event.hlc.physical < change.until_ms - LATE_MS:

@@ -115,6 +115,14 @@ class Provenance:
         varying = sum(each.filled_all and is_time_or_random(each.filler) for each in defined)
         return len(agreeing) > 1 or (varying > 1 and is_time_or_random(value))
 
+    def gained_since_release(self, site: bytes, columns: Iterable[str]) -> list[str]:
+        """Return the columns that a member's file lacked when it was released, until it has defined the table again."""
+        definition = self._table.by_site.get(site)
+        if definition is None or not definition.removed:
+            return []
+        had = {column.name for column in definition.columns}
+        return [name for name in columns if name not in had]
+
     def left_null(self, state: RowState, columns: Iterable[str]) -> list[str]:
         """Return the columns that have no event although an author of the row has them. An insert omits its nulls."""
         sites = {rank[SITE_OF_RANK] for rank in (state.upsert, *state.columns.values()) if rank is not None}

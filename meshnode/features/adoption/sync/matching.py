@@ -159,7 +159,8 @@ class Matcher:
             unsigned.nulls = workspace.provenance(table).left_null(stored.state, table.app.columns)
         base = new_base(workspace, table, key, values, unsigned)
         if note is not None and stored is not None:
-            changed = differing(own, stored.values, table.app.columns)
+            gained = self._set_aside_fillers(workspace, own, stored, unsigned)
+            changed = [name for name in differing(own, stored.values, table.app.columns) if name not in gained]
             if not stored.whole:
                 # An insert from before the store's delete may be the very row that was deleted.
                 if note.inserted_ms and max(note.inserted_ms, note.deleted_ms or 0) > written_ms(stored.latest):
@@ -171,6 +172,15 @@ class Matcher:
                 self._doubts[row[1]] = _Doubt(changed, note.written_ms)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
+
+    def _set_aside_fillers(self, workspace: Workspace, own: Values, stored: StoreRow, unsigned: Unsigned) -> list[str]:
+        """Return the mesh's cells in columns that the file got while it was released, and so has never shown."""
+        table, provenance = self._table, workspace.provenance(self._table)
+        written = (name for name in table.app.columns if name in stored.values)
+        gained = provenance.gained_since_release(workspace.context.site, written)
+        filled = [name for name in gained if _is_unset(table, name, own[name]) or provenance.fills(name, own[name])]
+        unsigned.unproven = [name for name in unsigned.unproven if name not in filled]
+        return gained
 
     def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
         """Raise QuestionError if the store's row would replace a value that it has never had."""

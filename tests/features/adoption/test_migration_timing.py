@@ -1,0 +1,121 @@
+"""A value that is typed near a migration is shown or kept in a conflict, with and without ancestry."""
+
+import pytest
+from support.working_copies import agreed, devices, migrate, sync
+
+from meshnode.codec import cbor
+from meshnode.engine.core import ancestry_periods
+
+CENTS = "UPDATE t SET price = price * 100"
+PRICES = "SELECT price FROM t ORDER BY id"
+COLOURS = "SELECT colour FROM t ORDER BY id"
+
+
+@pytest.fixture(params=["ancestry", "inferred"])
+def pair(request, tmp_path):
+    members = devices(tmp_path)
+    for device in members:
+        if request.param == "ancestry":
+            device.transact(ancestry_periods.announce)
+        device.do("CREATE TABLE t (id TEXT PRIMARY KEY, price)")
+        device.adopt()
+    members[0].do("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)")
+    sync(*members)
+    return members
+
+
+def contested(members):
+    """Sync, and return the values in open conflicts."""
+    sync(*members)
+    sql = "SELECT our_value, their_value FROM meshnode_conflicts WHERE status = 'open'"
+    values = {cbor.decode_untrusted(each) for device in members for row in device.bench.sql(sql) for each in row}
+    details = [each.detail for device in members for each in device.conflicts()]
+    return values | {side.value for each in details for side in (each.first, each.second)}
+
+
+@pytest.mark.parametrize("online", [False, True])
+def test_values_typed_into_a_row_that_the_migration_skips(pair, online):
+    for device in pair:
+        migrate(device, f"{CENTS} WHERE id < 3", then=f"UPDATE t SET price = {device.number}1 WHERE id = 3")
+        if online:
+            sync(*pair)
+    assert contested(pair) == {11, 21}
+
+
+@pytest.mark.parametrize("value", ["'{}' || id", "'{}1'"], ids=["distinct", "equal"])
+def test_values_typed_into_every_row_of_a_new_column(pair, value):
+    for device, name in zip(pair, "ab", strict=True):
+        device.do("ALTER TABLE t ADD colour; PRAGMA user_version = 1")
+        for key in "123":
+            device.do(f"UPDATE t SET colour = {value.format(name)} WHERE id = {key}")
+        sync(*pair)
+    assert contested(pair) >= {"a1", "b1"}
+
+
+def test_the_most_common_value_of_a_new_column_may_be_typed(pair):
+    a, b = pair
+    migrate(a, "ALTER TABLE t ADD colour", then="UPDATE t SET colour = 'red' WHERE id < 3")
+    migrate(b, "ALTER TABLE t ADD colour")
+    b.do("UPDATE t SET colour = 'blue' WHERE id = 1")
+    assert contested(pair) == {"red", "blue"}
+
+
+def test_a_default_that_is_chosen_during_a_later_migration_is_an_edit(pair):
+    a, b = pair
+    for device in pair:
+        migrate(device, "ALTER TABLE t ADD colour DEFAULT 'none'")
+    a.do("UPDATE t SET colour = 'red'")
+    sync(a, b)
+    b.do("UPDATE t SET colour = 'blue' WHERE id = 1")
+    migrate(a, "SELECT 1", 2, stopped=True, then="UPDATE t SET colour = 'none' WHERE id = 1")
+    migrate(b, "SELECT 1", 2)
+    assert contested(pair) == {"none", "blue"}
+
+
+def test_a_converted_edit_is_still_an_edit(pair):
+    a, b = pair
+    migrate(b, CENTS)
+    sync(a, b)
+    a.do("UPDATE t SET price = 7 WHERE id = 1")
+    migrate(a, CENTS)
+    b.receive(a)
+    b.do("UPDATE t SET price = 900 WHERE id = 1")
+    assert contested(pair) >= {700, 900}
+
+
+@pytest.mark.parametrize("online", [False, True])
+def test_an_edit_replaces_a_result_that_both_migrations_had(pair, online):
+    a, b = pair
+    migrate(a, f"{CENTS} WHERE id < 3")
+    a.do("UPDATE t SET price = 900 WHERE id = 1")
+    sync(*pair[: 1 + online])
+    b.do("INSERT INTO t VALUES (4, 4)")  # this dates its migration after the edit
+    migrate(b, f"{CENTS} WHERE id < 3")
+    assert (agreed(pair, PRICES)[0], contested(pair)) == ((900,), set())
+
+
+@pytest.mark.parametrize("pause_ms", [0, 4000])
+def test_a_version_that_is_recorded_late_keeps_the_values_that_were_converted_once(pair, pause_ms):
+    for device, pause in zip(pair, (600_000, pause_ms), strict=True):
+        device.do(CENTS)
+        if pause:
+            sync(*pair)
+        device.time.now_ms += pause
+        device.do("PRAGMA user_version = 1")
+        sync(*pair)
+    assert contested(pair) == {100, 200, 300, 10_000, 20_000, 30_000}
+
+
+@pytest.mark.parametrize(
+    ("typing", "kept"), [("", set()), ("UPDATE t SET colour = 'blue' WHERE id = 1", {"red", "blue"})]
+)
+def test_a_column_that_a_released_file_gains_replaces_no_typed_value(pair, typing, kept):
+    a, b = pair
+    add = "ALTER TABLE t ADD colour DEFAULT 'none'"
+    migrate(b, add)
+    b.do("UPDATE t SET colour = 'red' WHERE id = 1")
+    sync(a, b)
+    a.release()
+    a.do(f"{add}; PRAGMA user_version = 1; {typing}")
+    a.adopt()
+    assert (agreed(pair, COLOURS), contested(pair)) == ([("red",), ("none",), ("none",)], kept)
