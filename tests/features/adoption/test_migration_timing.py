@@ -72,6 +72,16 @@ def test_a_default_that_is_chosen_during_a_later_migration_is_an_edit(pair):
     assert contested(pair) == {"none", "blue"}
 
 
+def test_a_converted_edit_wins_over_a_migration_that_missed_it(pair):
+    a, b = pair
+    a.do("UPDATE t SET price = 7 WHERE id = 1")
+    a.settle()
+    migrate(b, CENTS, stopped=True)
+    a.receive(b)
+    migrate(a, CENTS)
+    assert agreed(pair, PRICES)[0] == (700,)
+
+
 def test_a_converted_edit_is_still_an_edit(pair):
     a, b = pair
     migrate(b, CENTS)

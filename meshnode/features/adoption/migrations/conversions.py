@@ -38,8 +38,11 @@ class Conversions:
         """Return whether a value holds nothing new for the author of a concurrent event."""
         if self._provenance.is_filler(column, rank, value) or self.was_reproduced(column, rank, value, rival):
             return True
-        is_generated = self._provenance.is_generated(column, rank, value)
-        return is_generated and self._has_seen_input(column, rank, self._writes.get(rival))
+        return self._provenance.is_generated(column, rank, value) and self.shares_input(column, rank, rival)
+
+    def shares_input(self, column: str, rank: Rank, rival: Rank) -> bool:
+        """Return whether a migration's event converted no edit that the rival's author had missed."""
+        return self._has_seen_input(column, rank, self._writes.get(rival))
 
     def was_reproduced(self, column: str, rank: Rank, value: Any, rival: Rank) -> bool:
         """Return whether the rival's author got the same value from its own migration, and has replaced it."""
@@ -65,7 +68,8 @@ class Conversions:
         inputs = [
             each
             for each in self._upserts(column)
-            if _includes(result, each, column)
+            if each is not result
+            and _includes(result, each, column)
             and not self._provenance.is_generated(column, each.rank, each.cells[column])
         ]
         if self._may_lack_events(inputs[0].rank if inputs else min(self._writes), rank):

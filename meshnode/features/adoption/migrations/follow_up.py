@@ -116,8 +116,12 @@ def _migrated_side(workspace: Workspace, conflict: Conflict, stored: StoreRow, c
                 return side
         return winner if _last_editor(workspace, conflict) == loser.site != winner.site else None
     is_ours = found[0] is conflict.ours
-    if column in provenance.rewritten:
-        is_unclear = not (conflict.derived or is_ours) and _converts_unseen_edit(workspace, conflict)
+    if column in provenance.rewritten and conflict.derived:
+        side, rival = found[0], conflict.theirs if is_ours else conflict.ours
+        is_reproduced = conversions.was_reproduced(column, side.rank, side.value, rival.rank)
+        is_unclear = not (is_reproduced or conversions.shares_input(column, side.rank, rival.rank))
+    elif column in provenance.rewritten:
+        is_unclear = not is_ours and _converts_unseen_edit(workspace, conflict)
     else:
         is_unclear = _filler_may_be_computed(workspace, conflict, stored, is_ours=is_ours)
     return None if is_unclear else found[0]
