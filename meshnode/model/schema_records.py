@@ -40,7 +40,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     rewritten_by: tuple[bytes, ...] = ()  # the ids of the versions whose migrations rewrote its values
     merge: str = ""  # a `MergeRule`; any other name, such as that of a later release, means none
     merge_revision: int = 0  # the declaration with the highest revision, and then name, holds
-    swept_by: tuple[bytes, ...] = ()  # and of those in which it changed, and one statement updated every row
+    swept_by: tuple[bytes, ...] = ()  # and of those that changed it by one factor, or in one statement for all rows
     filled_ms: int = 0  # a later event has the filler because a user chose it
     filled_all: bool = False  # every row had the filler
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
+import math
+from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -19,13 +20,25 @@ _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
 
 
-def record_rewrites(workspace: Workspace, table: BoundTable, version: Version, largest_update: int) -> bool:
-    """Remember the columns that changed. Return whether one statement, with that many rows, swept the table."""
-    binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
+def record_rewrites(
+    workspace: Workspace, table: BoundTable, version: Version, largest_update: int, *, has_other_notes: bool
+) -> bool:
+    """Remember the columns that changed. Return whether other writes could pass for part of a sweep.
+
+    A column is swept if one statement has updated every row, or if one factor explains all its changes.
+    """
+    binding, changed, factors = bindings.read_binding(workspace.tx, table.no), Counter[str](), dict[str, float]()
     shown = existing = base_rows.count_shown(workspace.tx, table.no)
+    has_edits, inputs = False, defaultdict[str, set[Any]](set)
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            changed.update(set(base.unsigned.unproven).difference(base.unsigned.postponed))
+            has_edits |= bool(base.unsigned.written)
+            for name in set(base.unsigned.unproven).difference(base.unsigned.postponed):
+                changed[name] += 1
+                factor = _factor(base.values.get(name), base.own.get(name))
+                factors[name] = factor if math.isclose(factors.get(name, factor), factor, rel_tol=1e-14) else math.nan
+                if len(inputs[name]) < 2:
+                    inputs[name].add(base.values.get(name))
         elif not base.hidden:
             existing -= 1
 
@@ -33,12 +46,18 @@ def record_rewrites(workspace: Workspace, table: BoundTable, version: Version, l
         return {**versions, **{name: [*versions.get(name, []), version.id][-_VERSIONS_KEPT:] for name in sorted(names)}}
 
     rewritten = [name for name, rows in changed.items() if name not in binding.added and rows >= min(2, shown)]
-    swept = list(changed) if largest_update >= max(2, existing) else []
+    scaled = [name for name in changed if len(inputs[name]) > 1 and math.isfinite(factors[name])]
+    swept = list(changed) if largest_update >= max(2, existing) else scaled
     after = replace(
         binding, rewritten_by=extended(binding.rewritten_by, rewritten), swept_by=extended(binding.swept_by, swept)
     )
     bindings.save(workspace.tx, table.no, workspace.file_no, after)
-    return bool(swept)
+    return bool(swept) and (has_edits or existing < shown or (has_other_notes and swept != scaled))
+
+
+def _factor(old: Any, new: Any) -> float:
+    are_numbers = isinstance(old, int | float) and isinstance(new, int | float)
+    return new / old if are_numbers and old and new else math.nan
 
 
 def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> None:

@@ -81,9 +81,9 @@ class Migration:
         after = clock = workspace.context.clock
         if version is not None and self.changes_version:
             for table in session.tables:
-                updated, has_other_notes = self._updates[table.no]
-                if evidence.record_rewrites(workspace, table, Version.of(version), updated):
-                    self.exact &= not (has_other_notes or _has_unsigned_edits(workspace, table))
+                updated, others = self._updates[table.no]
+                if evidence.record_rewrites(workspace, table, Version.of(version), updated, has_other_notes=others):
+                    self.exact = False
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
         for table in session.tables if self.changes_version else self._extended:
@@ -136,10 +136,6 @@ class Migration:
         found = columns.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
         default = table.checks.defaults.get(name)
         return default if found is None and columns.is_small(default) else found
-
-
-def _has_unsigned_edits(workspace: Workspace, table: BoundTable) -> bool:
-    return any(base.unsigned and base.unsigned.written for _, base in base_rows.unsigned_rows(workspace.tx, table.no))
 
 
 def _date_early(workspace: Workspace, table: BoundTable) -> None:

@@ -60,7 +60,7 @@ class Binding(msgspec.Struct, frozen=True):
     renamed: dict[str, str] = {}  # the former name of each column that took over another's values
     fillers: dict[str, Any] = {}  # the value that a migration gave to each column when it added it
     rewritten_by: dict[str, list[bytes]] = {}  # the ids of the versions that rewrote each column
-    swept_by: dict[str, list[bytes]] = {}  # and of those that changed it with one statement for every row
+    swept_by: dict[str, list[bytes]] = {}  # and of those that changed it by one factor or one statement
     filled: dict[str, tuple[int, bool]] = {}  # when each column got its filler, and whether every row had it
 
 
