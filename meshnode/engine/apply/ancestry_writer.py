@@ -208,17 +208,14 @@ class AncestryWriter:
         dismissed = {each.id for each in stored if each.is_dismissed}
         for clash in clashes:
             conflict_id, is_touched = id_of(row.entry, row.key, clash), clash.column in (None, *replaced)
-            is_settled = conflict_id in view.settles
+            is_named = conflict_id in view.settles or conflict_id in view.merges
             is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules
-            if not (
-                is_settled or conflict_id in view.merges or (is_touched and (is_shown or conflict_id in dismissed))
-            ):
+            if not (is_named or (is_touched and (is_shown or conflict_id in dismissed))):
                 continue
-            takes_all = is_settled and clash.column is not None
             for column, head in clash.heads.items():
                 losers = (each for each in heads.heads(column) if each is not heads.winner(column))
                 seen.setdefault(column, []).extend(
-                    each for each in losers if takes_all or each is head or each.adds_nothing_to(head, column)
+                    each for each in losers if each is head or each.adds_nothing_to(head, column)
                 )
         return seen
 

@@ -61,14 +61,17 @@ def resolve(context: Context, conflict_id: bytes, choice: Choice) -> Resolved:
 
 
 def settling(context: Context, tx: Tx, conflict: Conflict, changes: Sequence[LocalChange]) -> list[LocalChange]:
-    """Make the changes that carry out a decision end its conflict everywhere. If there are none, add one."""
+    """Make the changes that carry out a decision end the cell's conflicts everywhere. If there are none, add one."""
     if not changes and conflict.derived and may_write(context) and is_writing(context, tx):
         entry = context.tables.numbered(tx, conflict.table_no)
         state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
         # Writing the winner again could beat a later edit, or change which of two rows an adopted file shows.
         key = queries.key_of(conflict.key_bytes)
         changes = [LocalChange(entry.schema, entry.name, key, {} if state.exists else None, missing_ok=True)]
-    return [replace(each, view=View(settles=frozenset([conflict.id]))) for each in changes]
+    others = conflict_store.derived(tx, conflict.table_no, conflict.key_bytes) if conflict.column else ()
+    of_cell = (each.id for each in others if each.column == conflict.column and each.status is Status.OPEN)
+    view = View(settles=frozenset([conflict.id, *of_cell]))
+    return [replace(each, view=view) for each in changes]
 
 
 def chosen_cells(
