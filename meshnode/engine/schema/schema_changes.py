@@ -23,6 +23,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import ZERO, hlc_of_rank
+from meshnode.model.tokens import with_lost_values
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -213,7 +214,8 @@ def _step_log(
         event = event_log.parse(each.event)
         if event.hlc < entry.horizon or not destination.takes(event):
             continue
-        if names is None or (event.columns is not None and not names.isdisjoint(destination.accepted(event.columns))):
+        cells = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
+        if names is None or not names.isdisjoint(destination.accepted(cells)):
             materializer.add(entry, destination, event)
             resolved.append(each.position)
     materializer.write(context.env.wall_ms())

@@ -155,3 +155,14 @@ def test_a_downgraded_member_gets_no_cells_and_causes_no_false_conflict(devices)
     c.learn(downgraded)
     c.run(ancestry_periods.announce)
     assert c.run(ancestry_periods.is_writing)
+
+
+def test_a_lost_value_is_listed_once_the_table_has_its_column(devices):
+    a, b, *_ = devices
+    a.sql("ALTER TABLE t ADD d")
+    a.write({"a": 1})
+    a.engine.write([LocalChange("main", "t", KEY, None, view=View({"d": None}), lost={"d": 2})])
+    b.take(a.log())
+    b.sql("ALTER TABLE t ADD d")
+    b.take([])
+    assert a.losers() == b.losers() == {2}
