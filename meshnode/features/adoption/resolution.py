@@ -52,6 +52,8 @@ def resolve(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool)
         changes = _swap(workspace, table, conflict) if prefer_first else []
     elif detail.kind == Hidden.INVALID:
         changes = _make_valid(workspace, table, row, base, prefer_first=prefer_first)
+        if prefer_first:  # the user wanted the values that the valid version replaces, so they stay as conflicts
+            changes = [replace(each, view=View(stale=each.columns or {})) for each in changes]
     elif not prefer_first:
         changes = [table.change(base.values, None)]
     elif detail.kind == Hidden.INCOMPLETE:

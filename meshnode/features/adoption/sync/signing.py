@@ -21,7 +21,7 @@ from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Uns
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.contest import Contest, Losers
 from meshnode.features.adoption.sync.signing_queue import SigningPage
-from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped
+from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped, written_ms
 from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
@@ -310,6 +310,9 @@ class _RowSigner:
                 unsigned.action is Action.FOUND and (parent or reference.cell in stored)
             ):
                 return {}
+            rank = self._stored and self._stored.state.columns.get(reference.cell)
+            if unsigned.action is Action.INSERT and rank and written_ms(rank) > self._at_ms:
+                return {}  # a later insert of the key wins, and so does the parent that it meant
             if parent is None and unsigned.postponed:  # a checkout may have removed the parent while the row waited
                 return {}
             stored = base.values if unsigned.action is Action.UPDATE else stored
