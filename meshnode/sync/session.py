@@ -69,6 +69,7 @@ from meshnode.wire.frames import (
     FEATURE_BACKLOG,
     FEATURE_CHECKSUMS,
     FEATURE_COVERING,
+    FEATURE_DELETED,
     FEATURE_IROH,
     FEATURE_LIVE,
     FEATURE_OFFER,
@@ -80,6 +81,7 @@ from meshnode.wire.frames import (
     ChecksumsResponse,
     CompareFrame,
     ControlFrame,
+    DeletedFrame,
     Hello,
     Introduce,
     IrohRecords,
@@ -149,6 +151,11 @@ class SyncSession:
     def in_flight(self) -> int:
         """The number of staged frames that the peer has not acknowledged."""
         return self._sender.in_flight if self._sender else 0
+
+    @property
+    def may_publish(self) -> bool:
+        """Whether events may be sent (profile §8.8)."""
+        return not self._held
 
     @property
     def is_sending(self) -> bool:
@@ -293,6 +300,7 @@ class SyncSession:
     def compare(self, message: CompareFrame) -> list[Effect]:
         """Send a comparison frame, if the peer agreed to the feature."""
         feature = FEATURE_CHECKSUMS if isinstance(message, ChecksumsRequest | ChecksumsResponse) else FEATURE_VERIFY
+        feature = FEATURE_DELETED if isinstance(message, DeletedFrame) else feature
         return [control_message(message)] if feature in self._features and not self._closed else []
 
     def progress(self, message: Progress) -> list[Effect]:

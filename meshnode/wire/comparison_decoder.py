@@ -1,4 +1,4 @@
-"""Validate the frames of feature `verify` (profile §15).
+"""Validate the frames of the features `verify`, `checksums` and `deleted` (profile §15, §26, §27).
 
 All input is untrusted, and only ProtocolError is raised. The initiator checks that a response matches its request.
 """
@@ -11,15 +11,19 @@ from typing import Any, Final
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import (
+    BATCH_EVENTS,
     COMPARED_COLUMNS,
     COMPARED_ITEMS,
     COMPARED_RANGES,
     COMPARED_TABLES,
+    DELETED_ROWS,
     EVENT_BYTES,
+    FRONTIER_SITES,
     LABEL_BYTES,
     NAME_BYTES,
     PAYLOAD_COLUMNS,
 )
+from meshnode.model.hlc import RANK_BYTES
 from meshnode.model.site import SITE_BYTES
 from meshnode.wire import comparison, field_decoder, frames, range_tree
 from meshnode.wire.comparison import ITEM_BYTES, SHAPE_BYTES
@@ -217,5 +221,22 @@ CHECKSUM_FRAMES: Final[Mapping[str, FieldReader]] = {
             "settled": _flag,
             "tables": field_decoder.optional(_bounded_array(_TABLE_CHECKSUMS, COMPARED_TABLES)),
         },
+    ),
+}
+
+
+_BYTES: Final = _bytes_up_to(EVENT_BYTES)
+_REQUEST_ID: Final = field_decoder.byte_string(frames.REQUEST_ID_BYTES)
+_EVENT_RANK: Final = field_decoder.byte_string(RANK_BYTES)
+_MEMBERS: Final = _bounded_array(_SITE, FRONTIER_SITES)
+_DELETED_ROW: Final = _entry(frames.DeletedRow, _NAME, _NAME, _BYTES, _EVENT_RANK, _EVENT_RANK)
+_LAST_VALUES: Final = _entry(frames.LastValues, _bounded_array(_BYTES, BATCH_EVENTS), _flag, _flag, _MEMBERS)
+DELETED_FRAMES: Final[Mapping[str, FieldReader]] = {
+    "deleted-ask": field_decoder.struct(
+        frames.DeletedRequest,
+        {"id": _REQUEST_ID, "rows": _bounded_array(_DELETED_ROW, DELETED_ROWS), "asked": _MEMBERS},
+    ),
+    "deleted-tell": field_decoder.struct(
+        frames.DeletedResponse, {"id": _REQUEST_ID, "rows": _bounded_array(_LAST_VALUES, DELETED_ROWS)}
     ),
 }

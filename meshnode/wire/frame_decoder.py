@@ -35,7 +35,7 @@ from meshnode.limits import (
 from meshnode.model.progress_report import ID_BYTES, ReportVersion
 from meshnode.model.site import SITE_BYTES
 from meshnode.wire import field_decoder, frames, pairing_code
-from meshnode.wire.comparison_decoder import CHECKSUM_FRAMES, COMPARE_FRAMES
+from meshnode.wire.comparison_decoder import CHECKSUM_FRAMES, COMPARE_FRAMES, DELETED_FRAMES
 from meshnode.wire.deflate import inflate_untrusted
 from meshnode.wire.field_decoder import FieldReader
 from meshnode.wire.offer_encoding import offered_untrusted
@@ -233,6 +233,7 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_CHECKSUMS: CHECKSUM_FRAMES,
+    frames.FEATURE_DELETED: DELETED_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
     frames.FEATURE_BACKLOG: {
         "backlog": field_decoder.struct(frames.Pending, {"events": field_decoder.unsigned(0, COUNTER_MAX)})

@@ -41,6 +41,7 @@ FEATURE_BLOBS: Final = "blobs"
 FEATURE_STATE: Final = "state"  # current rows may be sent before their history
 FEATURE_CHECKSUMS: Final = "checksums"
 FEATURE_ANCESTRY: Final = "ancestry"
+FEATURE_DELETED: Final = "deleted"  # the last values of deleted rows may be requested
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -56,6 +57,7 @@ FEATURES: Final = (
     FEATURE_STATE,
     FEATURE_CHECKSUMS,
     FEATURE_ANCESTRY,
+    FEATURE_DELETED,
 )
 """The features that this implementation lists in its hello."""
 
@@ -232,6 +234,40 @@ class ChecksumsResponse(Frame, frozen=True, tag="checksums-tell"):
     tables: tuple[TableChecksums, ...] | None
 
 
+class DeletedRow(NamedTuple):
+    """A row, the rank of its last delete, and the rank below which its events are wanted."""
+
+    schema: str
+    table: str
+    key: bytes
+    tombstone: bytes
+    below: bytes
+
+
+class LastValues(NamedTuple):
+    """The events of a deleted row that a member has, newest first."""
+
+    events: tuple[bytes, ...] = ()
+    more: bool = False  # older ones did not fit
+    whole: bool = False  # they are known to be all that restoring the row takes
+    sources: tuple[bytes, ...] = ()  # the members that have nothing to add
+
+
+class DeletedRequest(Frame, frozen=True, tag="deleted-ask"):
+    """Asks for the last values of deleted rows (feature `deleted`). The peer may pass it on, except to `asked`."""
+
+    id: bytes
+    rows: tuple[DeletedRow, ...]
+    asked: tuple[bytes, ...]
+
+
+class DeletedResponse(Frame, frozen=True, tag="deleted-tell"):
+    """Answers for the first rows of a request, or for none if the sender cannot now."""
+
+    id: bytes
+    rows: tuple[LastValues, ...]
+
+
 class Bye(Frame, frozen=True, tag="bye"):
     """Gives the reason for closing the connection."""
 
@@ -386,7 +422,10 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
     port: int
 
 
-CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd | ChecksumsRequest | ChecksumsResponse
+DeletedFrame: TypeAlias = DeletedRequest | DeletedResponse
+CompareFrame: TypeAlias = (
+    Compare | CompareRequest | CompareResponse | CompareEnd | ChecksumsRequest | ChecksumsResponse | DeletedFrame
+)
 ControlFrame: TypeAlias = (
     Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | IrohRecords | Request | CompareFrame | Bye
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -19,12 +20,21 @@ from meshnode.features.reconcile.responder import ComparisonResponder
 from meshnode.features.reconcile.scan_task import OnItems, ScanTask
 from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.session_driver import SessionDriver
+from meshnode.features.retention.deleted_row_exchange import DeletedRowExchange
 from meshnode.limits import COMPARISONS_SERVED
 from meshnode.model.site import short_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.comparison import CANNOT_READ
-from meshnode.wire.frames import ChecksumsRequest, ChecksumsResponse, Compare, CompareEnd, CompareFrame, CompareRequest
+from meshnode.wire.frames import (
+    ChecksumsRequest,
+    ChecksumsResponse,
+    Compare,
+    CompareEnd,
+    CompareFrame,
+    CompareRequest,
+    DeletedFrame,
+)
 
 PAUSE_S: Final = 1.0  # minimum pause between one member's comparisons
 LONGEST_PAUSE_S: Final = 30.0  # maximum pause: a repair compares a second time, and must not time out
@@ -38,11 +48,16 @@ class ComparisonCoordinator:
     def __init__(self, runtime: Runtime) -> None:
         self._storage = runtime.storage
         self._checksums = ChecksumExchange(runtime)
+        self._deleted_rows = DeletedRowExchange(runtime)
         self._scan_lock = asyncio.Semaphore(1)
         self._initiators: dict[bytes, ComparisonInitiator] = {}
         self._responders: dict[bytes, ComparisonResponder] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._free_at: dict[bytes, float] = {}  # by peer, when it may be answered again
+
+    def start(self, live: Callable[[], Sequence[SessionDriver]]) -> None:
+        """Start the background work. `live` returns the current connections."""
+        self._deleted_rows.start(live)
 
     def open(self, driver: SessionDriver, only: tuple[str, str] | None, on_items: OnItems) -> ComparisonInitiator:
         """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature."""
@@ -62,6 +77,11 @@ class ComparisonCoordinator:
 
     async def compare_rows(self, driver: SessionDriver) -> RowComparison:
         """Compare checksums with a peer once, and take the next step in repairing a difference."""
+        try:
+            if await self._deleted_rows.fetch(driver):
+                return RowComparison(pending="the values of deleted rows in conflicts are being fetched")
+        except MeshError as error:
+            return RowComparison(pending=f"rows cannot be compared: {error}")
         return await self._checksums.compare(driver)
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: CompareFrame) -> None:
@@ -69,6 +89,8 @@ class ComparisonCoordinator:
         initiator, responder = self._initiators.get(driver.peer), self._responders.get(driver.peer)
         if isinstance(frame, ChecksumsRequest | ChecksumsResponse):
             self._checksums.on_frame_untrusted(driver, frame)
+        elif isinstance(frame, DeletedFrame):
+            self._deleted_rows.on_frame_untrusted(driver, frame)
         elif initiator is not None and initiator.id == frame.id and initiator.driver is driver:
             initiator.on_frame_untrusted(frame)
         elif isinstance(frame, Compare):
@@ -84,6 +106,7 @@ class ComparisonCoordinator:
     def ended(self, driver: SessionDriver) -> None:
         """Abort the comparisons on a closed connection."""
         self._checksums.ended(driver)
+        self._deleted_rows.ended(driver)
         initiator, responder = self._initiators.get(driver.peer), self._responders.get(driver.peer)
         if initiator is not None and initiator.driver is driver:
             initiator.lost("the connection closed during the comparison")
@@ -95,6 +118,7 @@ class ComparisonCoordinator:
         for responder in list(self._responders.values()):
             self._drop(responder)
         await self._checksums.stop()
+        await self._deleted_rows.stop()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _opened(self, driver: SessionDriver, frame: Compare) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import NamedTuple, Protocol
 
 from meshnode.features.replication.session_driver import SessionDriver
@@ -36,6 +36,9 @@ class RowComparison(NamedTuple):
 
 class ComparisonHandler(Protocol):
     """Compares this node with members, by range-based set reconciliation and by checksums (profile §15, §26)."""
+
+    def start(self, live: Callable[[], Sequence[SessionDriver]]) -> None:
+        """Start the background work. `live` returns the current connections."""
 
     async def compare_rows(self, driver: SessionDriver) -> RowComparison:
         """Compare checksums with a peer once, and take the next step in repairing a difference."""

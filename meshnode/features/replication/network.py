@@ -125,6 +125,7 @@ class Network:
         self._spawn(self._iroh_directory.run())
         self._finder.start(self._transports, self._members(), addresses)
         self._spawn(self._clock.run())
+        self.comparisons.start(self.live)
 
     async def _listen(self) -> None:
         iroh_port = await self._storage.read(iroh_records.read_port)

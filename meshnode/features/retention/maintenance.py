@@ -25,6 +25,7 @@ from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
+from meshnode.store.tables import fetched_rows
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
@@ -194,6 +195,8 @@ async def _run(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] 
             pass
     finally:
         await storage.write(lambda _engine: sweep.finish())
+    if sweep.events:
+        await storage.transact(lambda _context, tx: fetched_rows.remove_outdated(tx))
 
 
 def log_deferred(work: str, error: MeshError | str) -> None:

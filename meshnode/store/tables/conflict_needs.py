@@ -68,6 +68,10 @@ class ConflictNeeds:
         """Yield the rows that have an open conflict."""
         return (row for row in self._conflicts if self._open(row))
 
+    def restorable_rows(self) -> set[RowId]:
+        """Return the rows that resolving a conflict may bring back."""
+        return self._with_parents if self._conflicts else set()
+
     def restores(self, row: RowId) -> bool:
         """Return whether resolving a conflict may bring back a row, with the values that a delete took from it."""
         if any(each.column is None for each in self._conflicts.get(row, ())):

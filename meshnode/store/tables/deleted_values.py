@@ -7,11 +7,14 @@ therefore shows that they are all here. That write is the row's *witness*.
 A member that drops those values before it has passed them on leaves older ones here, which look just as complete. But
 the deleter keeps them until every member has confirmed the delete. While another member's gap is open, a delete
 therefore counts only if it arrived before the gap, or once the deleter itself has sent everything up to it.
+
+A device that cannot tell asks the members, and `fetched_rows.py` has their answer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Final
 
 from meshnode.model.conflict import SITE_OF_RANK
@@ -19,31 +22,67 @@ from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank, clock_bytes, hlc_of_rank
 from meshnode.store.log import event_log, history_gaps, watermarks
 from meshnode.store.log.gaps import has_declined_history
+from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry
+from meshnode.store.tables import fetched_rows
 
 _COMPLETE_TO: Final = "deletes_complete_to_{}_{}"  # meta key, per table number and deleter: a clock
 
 
 def are_known(tx: Tx, entry: TableEntry, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
     """Return whether a deleted row can be restored whole. `lacks_columns` says that no value was found for some."""
-    assert entry.no is not None
-    events = _since_insert(event_log.of_row(tx, entry.no, key))
-    delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
-    gaps = [gap for gap in history_gaps.of_table(tx, entry) if hlc_of_rank(delete).physical <= gap.exact_from_ms]
-    skipped = (history_gaps.ARRIVING, history_gaps.NOT_SENT) if has_declined_history(tx) else (history_gaps.ARRIVING,)
-    if any(gap.reason in skipped and not history_gaps.is_closed(tx, entry, gap) for gap in gaps):
-        return False  # a skipped event may have overwritten the values that are here
-    if _may_be_outdated(tx, entry, events, delete):
-        return False
-    if not lacks_columns:
-        return True
-    if _witness(events) is not None:
-        gaps = [gap for gap in gaps if gap.exact_from_ms == history_gaps.NEVER]  # these took current values too
-    elif not any(event.rank < delete for _, event in events) or not _arrived_in_order(tx, entry.no, delete):
-        return False
-    return all(history_gaps.is_closed(tx, entry, gap) for gap in gaps)
+    return DeletedValues(tx, entry).are_known(key, tombstone, lacks_columns=lacks_columns)
+
+
+class DeletedValues:
+    """Judges rows of one table in one snapshot. Each gap is checked once, because that may read the whole log."""
+
+    def __init__(self, tx: Tx, entry: TableEntry) -> None:
+        assert entry.no is not None
+        self._tx, self._entry, self._table_no = tx, entry, entry.no
+        self._gaps = history_gaps.of_table(tx, entry)
+        self._is_open = cache(lambda gap: not history_gaps.is_closed(tx, entry, gap))
+
+    @property
+    def has_erased(self) -> bool:
+        """Whether this device has evicted values that were current."""
+        return any(gap.reason == history_gaps.EVICTED_ALL and not gap.site and self._is_open(gap) for gap in self._gaps)
+
+    def are_known(self, key: bytes, tombstone: Rank, *, lacks_columns: bool) -> bool:
+        """Return whether a deleted row can be restored whole."""
+        tx, fetched = self._tx, fetched_rows.read(self._tx, tombstone)
+        if fetched is not None and fetched.whole:
+            return True
+        events = _since_insert(event_log.of_row(tx, self._table_no, key))
+        delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
+        gaps = [gap for gap in self._gaps if hlc_of_rank(delete).physical <= gap.exact_from_ms]
+        skipped = (history_gaps.ARRIVING, *([history_gaps.NOT_SENT] if has_declined_history(tx) else []))
+        if any(gap.reason in skipped and self._is_open(gap) for gap in gaps):
+            return False  # a skipped event may have overwritten the values that are here
+        if self._may_be_outdated(gaps, events, delete):
+            return False
+        if not lacks_columns and not (fetched and fetched.doubtful):
+            return True
+        if _witness(events) is not None:
+            gaps = [gap for gap in gaps if gap.exact_from_ms == history_gaps.NEVER]  # these took current values too
+        elif not any(event.rank < delete for _, event in events) or not _arrived_in_order(tx, self._table_no, delete):
+            return False
+        return not any(map(self._is_open, gaps))
+
+    def _may_be_outdated(self, gaps: Sequence[Gap], events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
+        """Return whether a member may have dropped a write that came between the row's logged writes and its delete."""
+        deleter, first_ms = delete[SITE_OF_RANK], events[0][1].hlc.physical if events else 0
+        if deleter == meta.read_bytes(self._tx, meta.SITE):
+            return False
+        return clock_bytes(hlc_of_rank(delete), deleter) > _complete_to(self._tx, self._entry, deleter) and any(
+            first_ms <= gap.until_ms
+            and (gap.site != deleter or gap.reason == history_gaps.EVICTED_ALL)
+            and self._is_open(gap)
+            for gap in gaps
+            if gap.site and gap.reason != history_gaps.OLD_PEER
+        )
 
 
 def note_sent_by_deleter(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None:
@@ -59,22 +98,6 @@ def note_coming_gap(tx: Tx, entry: TableEntry) -> None:
         for each in watermarks.all_watermarks(tx):
             if (each.schema, each.table) == (entry.schema, entry.name):
                 _raise_complete_to(tx, entry, each.site, each.hlc)
-
-
-def _may_be_outdated(tx: Tx, entry: TableEntry, events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
-    """Return whether a member may have dropped a write that came between the row's logged writes and its delete."""
-    deleter, deleted_at = delete[SITE_OF_RANK], hlc_of_rank(delete)
-    if deleter == meta.read_bytes(tx, meta.SITE) or clock_bytes(deleted_at, deleter) <= _complete_to(
-        tx, entry, deleter
-    ):
-        return False
-    first_ms = events[0][1].hlc.physical if events else 0
-    return any(
-        first_ms <= gap.until_ms
-        and deleted_at.physical <= gap.exact_from_ms
-        and (gap.site != deleter or gap.reason == history_gaps.EVICTED_ALL)
-        for gap in history_gaps.left_by_members(tx, entry)
-    )
 
 
 def _complete_to(tx: Tx, entry: TableEntry, site: bytes) -> bytes:

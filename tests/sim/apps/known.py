@@ -10,11 +10,9 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from meshnode.engine.conflicts.row_detection import CONTINUED
-from meshnode.features.adoption.sync.repairs import MissingValuesError
 from sim.apps.history import Change
 from sim.apps.mesh import Finding, Mesh
 
-DROP_HISTORY: Final = ("compacts", "evicts", "evicts all", "sleeps for days")
 LOSE_STORE: Final = ("rebuilds", "restores its home", "restores home and file")
 
 
@@ -38,12 +36,6 @@ def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
     rivals = [each for each in earlier + later if each.cell == loser.cell and not _has_seen(loser, each)]
     authors = {loser.device, *(each.device for each in rivals)}
     return bool(rivals) and _did(mesh, *LOSE_STORE, devices=authors, since=loser.step)
-
-
-def deleted_row_lacks_values(mesh: Mesh, finding: Finding) -> bool:
-    """A device that has dropped or lost history refuses to bring back the deleted row of an open conflict."""
-    is_refusal = isinstance(finding.error, MissingValuesError) and "meshnode rehydrate" in str(finding.error)
-    return is_refusal and _did(mesh, *DROP_HISTORY, *LOSE_STORE)
 
 
 def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
@@ -77,6 +69,5 @@ def _did(mesh: Mesh, *actions: str, devices: Collection[str] = (), since: int = 
 KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     conflict_hidden_by_a_third_write,
     conflict_lost_with_the_store,
-    deleted_row_lacks_values,
     rows_duplicated_after_losing_the_store,
 )

@@ -137,6 +137,7 @@ def test_the_failure_still_occurs(name):
         rebuild_after_peers_dropped_an_own_write,
         conflict_with_content_that_peers_replaced,
         row_duplicated_after_release,
+        deleted_row_lacks_values,
     ],
 )
 def test_a_history_that_once_failed_passes(script):

@@ -276,9 +276,9 @@ def restore_row(
     entry, tombstone = workspace.context.tables.numbered(tx, table.no), stored.state.tombstone
     if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
         raise MissingValuesError(
-            f"this device may lack some values of the deleted row in table {table.app.name!r}: resolve the conflict "
-            f"on a device that has the row's history, or try again after `meshnode rehydrate {entry.text}` and "
-            "`meshnode wait`"
+            f"this device may lack some values of the deleted row in table {table.app.name!r}: run `meshnode wait` to "
+            "fetch them, or resolve the conflict on a device that has the row's history. If members run an older "
+            f"release, run `meshnode rehydrate {entry.text}` first"
         )
     if LargeValue in map(type, values.values()):
         raise MissingValuesError(

@@ -1,0 +1,166 @@
+"""Fetch from members the last values of the deleted rows that conflicts may bring back (profile §27)."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.peer_filter import TableFilter
+from meshnode.errors import MeshError
+from meshnode.features.replication.session_driver import SessionDriver
+from meshnode.features.retention.deleted_rows import DeletedRows
+from meshnode.features.retention.maintenance import log_deferred
+from meshnode.limits import BATCH_BYTES, DELETED_ROWS, FRONTIER_SITES
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.tasks import BackgroundTasks
+from meshnode.wire.frames import (
+    FEATURE_DELETED,
+    REQUEST_ID_BYTES,
+    DeletedRequest,
+    DeletedResponse,
+    DeletedRow,
+    LastValues,
+)
+
+ANSWER_S: Final = 30.0
+PAUSE_S: Final = 5.0  # between a change and the background fetch, so that a burst of conflicts costs one
+RETRY_S: Final = 300.0
+_SERVED: Final = 4  # requests at once on one connection
+
+
+class DeletedRowExchange:
+    """Asks and answers on a node's connections."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._storage = runtime.storage
+        self._live: Callable[[], Sequence[SessionDriver]] = tuple
+        self._awaited: dict[tuple[SessionDriver, bytes], asyncio.Future[Sequence[LastValues]]] = {}
+        self._serving: Counter[SessionDriver] = Counter()
+        self._tasks = BackgroundTasks()
+
+    def start(self, live: Callable[[], Sequence[SessionDriver]]) -> None:
+        """Fetch in the background from now on. `live` returns the current connections."""
+        self._live = live
+        self._tasks.spawn(self._follow())
+
+    async def stop(self) -> None:
+        """Stop fetching and answering."""
+        await self._tasks.stop()
+
+    async def fetch(self, driver: SessionDriver) -> bool:
+        """Ask one member for what this device lacks. Return whether that must be repeated, or has changed anything."""
+        if FEATURE_DELETED not in driver.offered.features or not (rows := await self._wanted()):
+            return False
+        return not await self._ask(driver, rows, ()) or await self._wanted() != rows
+
+    def on_frame_untrusted(self, driver: SessionDriver, frame: DeletedRequest | DeletedResponse) -> None:
+        """Handle a peer's frame."""
+        if isinstance(frame, DeletedResponse):
+            if (answer := self._awaited.get((driver, frame.id))) is not None and not answer.done():
+                answer.set_result(frame.rows)
+        elif self._serving[driver] < _SERVED:
+            self._serving[driver] += 1
+            self._tasks.spawn(self._answer(driver, frame))
+        else:
+            driver.compare(DeletedResponse(frame.id, ()))
+
+    def ended(self, driver: SessionDriver) -> None:
+        """Stop waiting for answers on a closed connection."""
+        for (asked, _), answer in self._awaited.items():
+            if asked is driver and not answer.done():
+                answer.set_result(())
+
+    # --- Asking
+
+    async def _follow(self) -> None:
+        loop, done, retry_at = asyncio.get_running_loop(), None, None
+        while True:
+            changed = self._storage.changed.listen()
+            try:
+                version = await self._storage.read(lambda tx: meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE))
+                drivers = [each for each in self._drivers() if not each.session.awaits_backlog]
+                if drivers and ((version, drivers) != done or (retry_at is not None and loop.time() >= retry_at)):
+                    lacking = await self._ask_each(drivers, await self._wanted(), ())
+                    done, retry_at = (version, drivers), loop.time() + RETRY_S if lacking else None
+            except MeshError as error:
+                log_deferred("fetching the values of deleted rows", error)
+            await self._storage.changed.wait(changed, None if retry_at is None else RETRY_S)
+            await asyncio.sleep(PAUSE_S)
+
+    def _drivers(self) -> list[SessionDriver]:
+        return [each for each in self._live() if FEATURE_DELETED in each.offered.features]
+
+    async def _wanted(self) -> list[DeletedRow]:
+        return await self._storage.read(lambda tx: DeletedRows(tx).wanted())
+
+    async def _lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
+        return await self._storage.read(lambda tx: DeletedRows(tx).lacking(rows)) if rows else []
+
+    async def _ask_each(
+        self, drivers: Sequence[SessionDriver], rows: list[DeletedRow], asked: Collection[bytes]
+    ) -> list[DeletedRow]:
+        """Ask one member after another, and return the rows that none could complete."""
+        for driver in drivers:
+            await self._ask(driver, rows, asked)
+            rows = await self._lacking(rows)
+        return rows
+
+    async def _ask(self, driver: SessionDriver, rows: Sequence[DeletedRow], asked: Collection[bytes]) -> bool:
+        """Ask a member, which passes the question on to those not `asked`. Return whether it answered for every row."""
+        sites = tuple(sorted({*asked, self._storage.engine.context.site, *(each.peer for each in self._drivers())}))
+        todo = [row for row in rows if driver.offered.scope.contains(row.schema, row.table)]
+        while todo and len(sites) <= FRONTIER_SITES:
+            page = _first_page(todo)
+            answers = await self._exchange(driver, DeletedRequest(secrets.token_bytes(REQUEST_ID_BYTES), page, sites))
+            if not (pairs := list(zip(page, answers, strict=False))):
+                return False
+            todo[: len(pairs)] = await self._storage.transact(partial(_store, driver.peer, pairs), driver.peer)
+            self._runtime.peers.log_grew()
+        return True
+
+    async def _exchange(self, driver: SessionDriver, request: DeletedRequest) -> Sequence[LastValues]:
+        answer = self._awaited[driver, request.id] = asyncio.get_running_loop().create_future()
+        try:
+            driver.compare(request)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ANSWER_S):
+                    return () if driver.link.closed else await answer
+            return ()
+        finally:
+            del self._awaited[driver, request.id]
+
+    # --- Answering
+
+    async def _answer(self, driver: SessionDriver, request: DeletedRequest) -> None:
+        def read(tx: Tx) -> tuple[LastValues, ...]:
+            return tuple(DeletedRows(tx).answer(request.rows, TableFilter.read(tx, driver.offered, wall_ms())))
+
+        answers: tuple[LastValues, ...] = ()
+        try:
+            if others := [each for each in self._drivers() if each.peer not in (driver.peer, *request.asked)]:
+                await self._ask_each(others, await self._lacking(request.rows), request.asked)
+            if driver.session.may_publish:
+                answers = await self._storage.read(read)
+        finally:
+            self._serving -= Counter([driver])
+            driver.compare(DeletedResponse(request.id, answers))
+
+
+def _first_page(rows: Sequence[DeletedRow]) -> tuple[DeletedRow, ...]:
+    page = rows[:DELETED_ROWS]
+    return tuple(page if sum(len(row.key) for row in page) <= BATCH_BYTES else page[:1])
+
+
+def _store(peer: bytes, answers: Sequence[tuple[DeletedRow, LastValues]], context: Context, tx: Tx) -> list[DeletedRow]:
+    rows = DeletedRows(tx)
+    return [rest for row, answer in answers if (rest := rows.store_untrusted(context, peer, row, answer))]

@@ -1,0 +1,152 @@
+"""Find the deleted rows whose values a conflict needs, and read and store members' answers about them (profile §27)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.signature_verification import VerifiedEvent, verify_untrusted
+from meshnode.engine.delivery.peer_filter import TableFilter
+from meshnode.features.retention.needed_events import NeededEvents
+from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
+from meshnode.model.verdict import Verdict
+from meshnode.store.delivery import policies
+from meshnode.store.log import event_log, relay_positions
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
+from meshnode.store.sqlite.u64 import to_sql
+from meshnode.store.tables import fetched_rows, row_states, whole_rows
+from meshnode.store.tables.conflict_needs import ConflictNeeds
+from meshnode.store.tables.deleted_values import DeletedValues
+from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.fetched_rows import FetchedRow
+from meshnode.wire.frames import DeletedRow, LastValues, Stage
+
+
+class _Table(NamedTuple):
+    no: int
+    entry: TableEntry
+    columns: Collection[str]
+    values: DeletedValues
+
+
+class DeletedRows:
+    """The deleted rows of one snapshot."""
+
+    def __init__(self, tx: Tx) -> None:
+        self._tx = tx
+        self._numbers = TableNumbers()
+        self._tables: dict[tuple[str, str], _Table | None] = {}
+
+    def wanted(self) -> list[DeletedRow]:
+        """Return the rows that a conflict may bring back, and whose last values may not all be here."""
+        rows = []
+        for table_no, key in sorted(ConflictNeeds(self._tx).restorable_rows()):
+            entry, state = self._numbers.numbered(self._tx, table_no), row_states.get(self._tx, table_no, key)
+            if state is not None and state.tombstone is not None:
+                rows.append(DeletedRow(entry.schema, entry.name, key, state.tombstone, state.tombstone))
+        return self.lacking(rows)
+
+    def lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
+        """Return those of the rows that are deleted here too, and whose last values may not all be here."""
+        found = (row for row in rows if (table := self._table(row)) and not self._is_whole(table, row))
+        return [row._replace(below=row.tombstone) for row in found]
+
+    def answer(self, rows: Sequence[DeletedRow], may_send: TableFilter) -> Iterator[LastValues]:
+        """Yield the answers for as many of the rows as fit in a frame."""
+        size = count = 0
+        for row in rows:
+            table, sent = self._table(row), list[bytes]()
+            events = self._last_events(table, row) if table else []
+            if table is None or not all(may_send(table.no, to_sql(each.hlc.physical)) for each in events):
+                yield LastValues()
+                continue
+            for event in (each for each in events if each.rank < row.below):
+                if size >= BATCH_BYTES or count == BATCH_EVENTS:
+                    yield from [LastValues(tuple(sent), more=True)] if sent else []
+                    return
+                sent.append(event.data)
+                size, count = size + len(event.data), count + 1
+            yield LastValues(tuple(sent), False, self._is_whole(table, row), tuple(sorted(self._sources(table, row))))
+
+    def store_untrusted(self, context: Context, peer: bytes, row: DeletedRow, answer: LastValues) -> DeletedRow | None:
+        """Log a member's events of a row, and record what it says about them. Return what is left to ask it for."""
+        if (table := self._table(row)) is None:
+            return None
+        checked = verify_untrusted(
+            answer.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
+        )
+        events = {each.event.rank: each for each in checked if isinstance(each, VerifiedEvent) and _is_of(row, each)}
+        end = context.next_position
+        is_stored = self._log(context, peer, table, list(events.values())) and len(events) == len(checked)
+        is_final = is_stored and not answer.more
+        members = {each.site for each in context.membership.members() if each.cutoff is None}
+        sources = members & {*self._sources(table, row), *(answer.sources if is_final else ())}
+        last, before = self._last_events(table, row), fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
+        is_all_there_is = sources == members and self._has_earlier_write(table, row, last)
+        whole = before.whole or (is_final and answer.whole) or is_all_there_is
+        doubtful = not whole and (before.doubtful or context.next_position != end)
+        record = FetchedRow(tuple(each.rank for each in last), whole, tuple(sorted(sources)), doubtful)
+        if record != before:
+            fetched_rows.write(self._tx, row.tombstone, record)
+        return row._replace(below=min(events)) if is_stored and answer.more and events else None
+
+    def _log(self, context: Context, peer: bytes, table: _Table, events: Sequence[VerifiedEvent]) -> bool:
+        """Add events to the log, and return whether it has them all now."""
+        tx, first = self._tx, context.next_position
+        results = commit_events(
+            context, tx, events, author_stream=False, scope=context.policy.scope, peer=peer, stage=Stage.HISTORY
+        )
+        for each, result in zip(events, results, strict=True):
+            if result.verdict is Verdict.BELOW_HORIZON:  # it is below the delete too, so it cannot feed the row
+                position, site_no = context.counters.allocate_position(), context.sites.number(tx, each.event.site)
+                event_log.append(tx, [(position, site_no, table.no, event_log.APPLIED, each.event)])
+                context.newest.observe(site_no, max(each.event.hlc, context.newest.get(tx, site_no) or each.event.hlc))
+        relay_positions.record(tx, first, stream_of=None)
+        return all(each.verdict in (Verdict.APPLIED, Verdict.DUPLICATE, Verdict.BELOW_HORIZON) for each in results)
+
+    def _table(self, row: DeletedRow) -> _Table | None:
+        """Return a row's table, if that replicates and the row has the same last delete here."""
+        if (name := (row.schema, row.table)) not in self._tables:
+            self._tables[name] = self._open(self._numbers.entry(self._tx, *name))
+        table = self._tables[name]
+        state = row_states.get(self._tx, table.no, row.key) if table else None
+        return table if state is not None and state.tombstone == row.tombstone else None
+
+    def _open(self, entry: TableEntry) -> _Table | None:
+        if not (entry.registered and policies.read(self._tx).takes(entry.schema, entry.name, entry.table_class)):
+            return None
+        table = open_replicated_table(self._tx, entry)
+        return (
+            None if isinstance(table, str) else _Table(table.no, entry, table.columns, DeletedValues(self._tx, entry))
+        )
+
+    def _last_events(self, table: _Table, row: DeletedRow) -> list[Event]:
+        """Return the events below the delete that restoring the row reads, newest first."""
+        needed, events = NeededEvents(restorable=True), reversed(event_log.of_row(self._tx, table.no, row.key))
+        return [event for _, event in events if event.rank < row.tombstone and needed.needs(event)]
+
+    def _is_whole(self, table: _Table, row: DeletedRow) -> bool:
+        cells = whole_rows.undeleted(event for _, event in event_log.of_row(self._tx, table.no, row.key))
+        return table.values.are_known(row.key, row.tombstone, lacks_columns=not cells.keys() >= set(table.columns))
+
+    def _sources(self, table: _Table, row: DeletedRow) -> set[bytes]:
+        """Return the members whose events of the row are here. One that has erased current values never counts."""
+        record = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
+        return {*record.sources, *([] if table.values.has_erased else [meta.read_bytes(self._tx, meta.SITE)])}
+
+    def _has_earlier_write(self, table: _Table, row: DeletedRow, events: Sequence[Event]) -> bool:
+        """Return whether there is more of the row than the edits that conflict with its delete."""
+        sql = "SELECT ours, theirs FROM meshnode_conflicts WHERE table_no = ? AND key = ? AND column_name IS NULL"
+        edits: set[Rank] = {rank for sides in self._tx.execute(sql, (table.no, row.key)) for rank in sides}
+        return any(each.columns is not None and each.rank not in edits for each in events)
+
+
+def _is_of(row: DeletedRow, verified: VerifiedEvent) -> bool:
+    event = verified.event
+    return (event.schema, event.table, event.key_bytes) == row[:3] and event.rank < row.below

@@ -1,0 +1,52 @@
+"""Remember what members have said about the last values of a deleted row (profile §27).
+
+A record names the events that it is about, and counts only while the log has them all.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from meshnode.model.hlc import Rank
+from meshnode.store.log import event_log
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+_PREFIX: Final = "fetched_row_"  # in `meshnode_meta`; the rank of the delete follows
+
+
+class FetchedRow(msgspec.Struct, frozen=True, array_like=True):
+    """The result of asking for one row."""
+
+    ranks: tuple[Rank, ...] = ()
+    whole: bool = False
+    sources: tuple[bytes, ...] = ()  # the members that have nothing to add
+    doubtful: bool = False  # some events came from a member that may lack later ones
+
+
+def read(tx: Tx, tombstone: Rank) -> FetchedRow | None:
+    """Return the record of the row with this delete, or None."""
+    return _valid(tx, meta.read(tx, _PREFIX + tombstone.hex()))
+
+
+def write(tx: Tx, tombstone: Rank, record: FetchedRow) -> None:
+    """Replace the record of the row with this delete."""
+    meta.write(tx, _PREFIX + tombstone.hex(), msgspec.msgpack.encode(record))
+
+
+def remove_outdated(tx: Tx) -> None:
+    """Delete the records whose events have left the log."""
+    sql = "SELECT name, value FROM meshnode_meta WHERE name GLOB ?"
+    for name, stored in tx.execute(sql, (f"{_PREFIX}*",)).fetchall():
+        if (record := _valid(tx, stored)) is None or not record.ranks:
+            meta.remove(tx, name)
+
+
+def _valid(tx: Tx, stored: object) -> FetchedRow | None:
+    try:
+        record = msgspec.msgpack.decode(stored, type=FetchedRow) if isinstance(stored, bytes) else None
+    except msgspec.DecodeError:
+        return None  # the row is fetched again
+    return record if record and all(list(event_log.positions_of(tx, [rank])) for rank in record.ranks) else None
