@@ -3,18 +3,20 @@
 import pytest
 from support.working_copies import adopted, agreed, migrate, sync
 
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted
 from meshnode.engine.members.history_cuts import announce_cut
 from meshnode.errors import UsageError
 from meshnode.features.adoption.sync.batches import GIVE_UP_MS
-from meshnode.features.retention import eviction, sweep
+from meshnode.features.retention import deleted_rows, eviction, sweep
+from meshnode.features.retention.deleted_rows import DeletedRows
 from meshnode.model.hlc import Hlc
-from meshnode.model.scope import Scope
+from meshnode.model.scope import Scope, parse_scope_untrusted
 from meshnode.store.delivery import inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import gaps, history_gaps
 from meshnode.store.log.history_gaps import Gap
-from meshnode.wire.frames import WatermarkEntry
+from meshnode.wire.frames import LastValues, WatermarkEntry
 from meshnode.wire.stream_state import PATH, AdoptEpoch
 
 FAMILY = """
@@ -269,3 +271,91 @@ def test_a_row_that_was_deleted_before_a_column_was_renamed_keeps_that_value(tmp
     sync(a, b)
     restore(a)
     assert agreed([a, b], "SELECT * FROM p WHERE id = 1") == [PARENT]
+
+
+# --- Fetching the values from members
+
+
+def wanted(device):
+    return device.transact(lambda _, tx: DeletedRows(tx).wanted())
+
+
+def answer(device, row, scope=("*.*",)):
+    offered = PeerFilter(parse_scope_untrusted(scope))
+    return device.transact(
+        lambda context, tx: next(DeletedRows(tx).answer([row], TableFilter.now(context, tx, offered)))
+    )
+
+
+def store(device, peer, row, values):
+    return device.transact(
+        lambda context, tx: DeletedRows(tx).store_untrusted(context, peer.bench.key.site, row, values)
+    )
+
+
+def fetch(device, peer):
+    for row in wanted(device):
+        assert store(device, peer, row, answer(peer, row)) is None
+
+
+def dropped_parent(folder, drop=compact):
+    """Return three devices with an orphan. The last one has dropped its parent."""
+    a, b, c = everyone = family(folder, 3)
+    write(a, "UPDATE p SET note = 'later' WHERE id = 1")
+    write(a, "DELETE FROM p")
+    sync(a, c)
+    drop(c)
+    write(b, ADD_CHILD)
+    sync(*everyone)
+    return everyone
+
+
+@pytest.mark.parametrize("drop", [compact, evict])
+def test_fetched_values_are_kept_until_the_conflict_is_resolved(tmp_path, drop):
+    a, _, c = everyone = dropped_parent(tmp_path, drop)
+    assert wanted(a) == []
+    fetch(c, a)
+    assert (drop(c), wanted(c)) == (0, [])
+    restore(c)
+    assert agreed(everyone, "SELECT * FROM p") == [(1, "g", "one", "later", None)]
+
+
+def test_a_row_is_not_restored_from_the_first_page_of_an_answer(tmp_path, monkeypatch):
+    a, _, c = dropped_parent(tmp_path)
+    monkeypatch.setattr(deleted_rows, "BATCH_BYTES", 1)
+    (row,) = wanted(c)
+    while row:
+        assert_refused(c)
+        values = answer(a, row)
+        assert len(values.events) == 1
+        row = store(c, a, row, values)
+    restore(c)
+    assert c.query("SELECT * FROM p") == [(1, "g", "one", "later", None)]
+
+
+def test_an_answer_with_damaged_events_or_those_of_other_rows_does_not_count(tmp_path):
+    a, _, c = dropped_parent(tmp_path)
+    (row,) = wanted(c)
+    other = next(event for _, event in a.own_log() if event.table == row.table and event.key_bytes != row.key)
+    for data in (b"damaged", other.data):
+        store(c, a, row, LastValues((data,), whole=True))
+        assert_refused(c)
+    assert compact(c) == 0
+
+
+def test_a_table_outside_the_scope_of_the_member_is_not_sent(tmp_path):
+    a, _, c = dropped_parent(tmp_path)
+    assert answer(a, *wanted(c), scope=["main.g"]) == LastValues()
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_without_proof_a_row_comes_back_once_every_member_has_answered(tmp_path, is_kept):
+    a, _, c = dropped_parent(tmp_path)
+    a.transact(lambda _, tx: history_gaps.record_loss(tx, a.time.now_ms))
+    if is_kept:
+        fetch(c, a)
+    assert_refused(c)
+    members = tuple(c.bench.engine.context.membership.by_site)
+    store(c, a, *wanted(c), LastValues(sources=members))
+    (restore if is_kept else assert_refused)(c)
+    assert c.query("SELECT note FROM p") == [("later",)] * is_kept
