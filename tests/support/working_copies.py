@@ -49,7 +49,7 @@ class Device:
         self._burn()
         return result
 
-    def caught_up(self):
+    def caught_up(self, *, everyone=False):
         return self.is_caught_up
 
     def progress(self, phase, done, total):

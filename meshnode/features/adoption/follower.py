@@ -41,7 +41,7 @@ _MAX_REST_S: Final = 0.1
 class LoopHost:
     """Lets the thread of an adopted file call a node that runs on an event loop."""
 
-    def __init__(self, runtime: Runtime, caught_up: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, runtime: Runtime, caught_up: Callable[[bool], Awaitable[bool]]) -> None:
         self.home = runtime.home.path
         self.phase, self.done, self.total = "", 0, 0
         self._runtime = runtime
@@ -83,9 +83,9 @@ class LoopHost:
 
         return self._call(transact)
 
-    def caught_up(self) -> bool:
+    def caught_up(self, *, everyone: bool = False) -> bool:
         async def caught_up() -> bool:
-            return await self._caught_up()
+            return await self._caught_up(everyone)
 
         return self._call(caught_up)
 

@@ -344,6 +344,7 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
     """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
     if mesh_id in (file.store_mesh, file.stamp_mesh):
         state.existing, state.awaits_peer = Existing.COPY, True
+        state.was_ahead = file.stamp_mesh == mesh_id
     elif released is not None and file.has_mark:
         state.existing = Existing.EDITED
         state.released_ms, state.released_position = released.state.released_ms, released.state.released_position
@@ -355,7 +356,7 @@ def _answer(state: FileState, request: Request, *, has_unmatched: bool) -> None:
     """Record the user's answers. One about existing rows must not linger until the application adds a table."""
     state.missing = request.missing or state.missing
     if request.existing is not None and has_unmatched:
-        state.existing = request.existing
+        state.existing, state.was_ahead = request.existing, False
         state.pristine &= request.existing != Existing.EDITED  # it may have rows from after the first adoption
 
 

@@ -23,6 +23,7 @@ from meshnode.features.adoption.session import FileChangedError, Session
 from meshnode.features.adoption.sync import bindings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.unknown_rows import UnknownRows
 from meshnode.model.blobs import LargeValue
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.tables import adopted_files
@@ -41,6 +42,7 @@ class Preparation:
         self._prepared: tuple[Catalog, FileOptions] | None = None
         self._raised = False  # the sequences were just raised, even if the application has since chosen other ids
         self._mismatched: set[int] = set()
+        self._unknown_rows = UnknownRows(session)
         self._in_file: set[RowId] = set()  # waiting rows that the file has too
 
     @property
@@ -111,6 +113,9 @@ class Preparation:
         waiting = [table for table in tables if self._awaits_content(db, table)]  # no early exit: each supplies content
         if waiting:
             return Wait.CONTENT
+        is_ahead = session.state.awaits_peer and session.state.was_ahead and session.state.existing is Existing.COPY
+        if is_ahead and not session.host.caught_up(everyone=True) and self._unknown_rows.exist(db, tables):
+            return Wait.MEMBERS
         if not (has_writes and session.state.awaits_peer):
             return Wait.NONE
 
@@ -216,6 +221,7 @@ class Preparation:
             state.existing = Existing.COPY if self._is_copy(known, catalog, stamp, tables) else Existing.UNIDENTIFIED
             ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
             state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
+            state.was_ahead |= not ours
             state.modified_ms = state.released_ms = 0
             state.released_position = None
             state.note_before_match = state.note_before_match if matching else state.note

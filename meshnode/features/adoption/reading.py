@@ -79,6 +79,7 @@ class FileReader:
             if Scan.MATCH in scans.values():
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = state.released_position = None
+                state.was_ahead = False
 
         if migration is None:
             session.postponed.append(finish)

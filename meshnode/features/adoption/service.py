@@ -43,12 +43,12 @@ _ANSWERS: Final = {"replace": Existing.NEW, "copy": Existing.COPY, "merge": Exis
 
 
 class AdoptionService:
-    """`caught_up` says whether the store has all that some peer has. `paused` stops the network and background work."""
+    """`caught_up` answers for `Host.caught_up`. `paused` stops the network and background work."""
 
     def __init__(
         self,
         runtime: Runtime,
-        caught_up: Callable[[], Awaitable[bool]],
+        caught_up: Callable[[bool], Awaitable[bool]],
         paused: Callable[[], AbstractAsyncContextManager[None]],
     ) -> None:
         self._runtime = runtime

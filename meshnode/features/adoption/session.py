@@ -38,8 +38,8 @@ class Host(Protocol):
     def transact(self, job: Callable[[Context, Tx], T]) -> T:
         """Run a job in a transaction of the store, and wait for it."""
 
-    def caught_up(self) -> bool:
-        """Return whether the store has everything that at least one peer has."""
+    def caught_up(self, *, everyone: bool = False) -> bool:
+        """Return whether the store has everything that at least one peer has, or that every member has."""
 
     def progress(self, phase: str, done: int, total: int | None) -> None:
         """Report `done` more units of long work. A total starts a new count."""

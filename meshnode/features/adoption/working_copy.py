@@ -55,6 +55,10 @@ UNLINKED: Final = "unlinked"
 
 WAIT_TEXTS: Final = {
     Wait.PEER: "its rows are not signed until this device has caught up with another member",
+    Wait.MEMBERS: (
+        "it has synced rows that no connected member has, and signing them again could duplicate them: connect the "
+        "other members, or run `meshnode adopt` with `--existing copy` if they lack those rows too"
+    ),
     Wait.CHANGESET: "some rows wait for the rest of a transaction",
     Wait.CONTENT: "its rows are not signed until the large values of the mesh's matching rows have arrived",
 }

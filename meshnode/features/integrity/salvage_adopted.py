@@ -42,6 +42,7 @@ def _state_of(row: dict[str, Any]) -> bytes | None:
         state = msgspec.msgpack.decode(row["state"], type=FileState)
         state.position, state.planned, state.note, state.problem = Position(), None, None, ""
         state.wait, state.awaits_peer, state.modified_ms, state.note_before_match = Wait.NONE, True, 0, None
+        state.was_ahead = True
         return msgspec.msgpack.encode(state)
     return None
 

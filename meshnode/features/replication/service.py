@@ -101,8 +101,8 @@ class ReplicationService:
     async def _with_blobs(self, result: WaitResult) -> WaitResult:
         return _with_reasons(result, await self._runtime.storage.read(unfinished_reason))
 
-    async def has_caught_up(self) -> bool:
-        """Return whether this node has everything that one other member has, or is the only member.
+    async def has_caught_up(self, everyone: bool = False) -> bool:
+        """Return whether this node has everything that one other member has, or `everyone`, or is the only member.
 
         A member leaves out what it expects the other connected members to send, so none of them may be sending.
         """
@@ -112,6 +112,8 @@ class ReplicationService:
         opened = {site_text(stream.peer) for stream in streams}  # a member whose sending is paused opens none
         unfinished = [view for view in views if view.site in linked and linked[view.site].awaits_backlog]
         finished = [view for view in views if view.site in linked and view not in unfinished and not view.ahead]
+        if everyone:
+            return finished == views
         if finished and not any(view.ahead or view.site in opened for view in unfinished):
             return True
         return not views or any(stream.path == BUNDLE_PATH for stream in streams)

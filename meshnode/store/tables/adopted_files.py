@@ -50,6 +50,7 @@ class Wait(StrEnum):
 
     NONE = ""
     PEER = "peer"
+    MEMBERS = "members"
     CHANGESET = "changeset"
     CONTENT = "content"
     LOCK = "lock"  # the application's
@@ -122,6 +123,7 @@ class FileState(msgspec.Struct, kw_only=True):
     note_before_match: tuple[int, float] | None = None  # `note` from before the file was matched again
     existing: Existing = Existing.ASK
     awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
+    was_ahead: bool = False  # the file has synced rows that this store may lack, so one peer may not be enough
     modified_ms: int = 0  # when the existing rows were last written, at the latest
     pristine: bool = False  # the file had never been adopted when its rows were found
     recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
@@ -234,6 +236,7 @@ def request_reconciliation(tx: Tx, file_no: int, *, awaits_peer: bool = False) -
     state.position = msgspec.structs.replace(state.position, random=b"")
     state.planned = state.planned and msgspec.structs.replace(state.planned, random=b"")
     state.awaits_peer |= awaits_peer
+    state.was_ahead |= awaits_peer
     save_state(tx, file_no, state)
 
 
@@ -246,4 +249,4 @@ def request_erasure(tx: Tx, table_no: int) -> None:
 
 def _after_rebuild() -> FileState:
     """Return the state of a file whose store was rebuilt. The file may have rows that the store has yet to refetch."""
-    return FileState(existing=Existing.COPY, awaits_peer=True)
+    return FileState(existing=Existing.COPY, awaits_peer=True, was_ahead=True)

@@ -240,8 +240,6 @@ def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> Non
         each.at_risk |= written or any(name == device.name and step > safe_step for name, step in each.replaced)
         if each.device == device.name and each.step > safe_step and str(value).startswith("meshnode-attachment:"):
             device.lost_attachments.append(Attachment.parse(value).name)
-    for each in shown:
-        each.outlived_stores.add(device.name)
     mesh.did(device, action)
 
 

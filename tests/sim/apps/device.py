@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sqlite3
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 
@@ -84,9 +84,10 @@ class Device:
         await self.node.adopt_file(self.file)
         self.is_adopted = True
 
-    async def answer(self) -> bool:
+    async def answer(self, is_connected: Callable[[], Awaitable[bool]]) -> bool:
         """Say that the file is a copy of the mesh's data, if the node has asked. Return whether it had."""
-        asked = any("--existing" in file.problem for file in await self.node.adopted_files())
+        problem = " ".join(file.problem for file in await self.node.adopted_files())
+        asked = "--existing" in problem and ("connect the other members" not in problem or await is_connected())
         if asked:
             await self.node.adopt_file(self.file, existing="copy")
         return asked

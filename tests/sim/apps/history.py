@@ -46,7 +46,6 @@ class Write:
     repeated: bool = False  # a user wrote it again: by moving its row, reverting or resolving
     deleted_unwatched: bool = False  # its row was deleted from a released file
     at_risk: bool = False  # a disk was lost that may have had the only copy, or the only record of its replacement
-    outlived_stores: set[str] = field(default_factory=set)  # the devices whose file showed it when their store was lost
 
     def __str__(self) -> str:
         table, key, column = self.cell

@@ -38,19 +38,6 @@ def conflict_lost_with_the_store(mesh: Mesh, finding: Finding) -> bool:
     return bool(rivals) and _did(mesh, *LOSE_STORE, devices=authors, since=loser.step)
 
 
-def rows_duplicated_after_losing_the_store(mesh: Mesh, finding: Finding) -> bool:
-    """A device that first catches up with a peer that lacks its file's rows signs them again, as other rows."""
-    if finding.checker == "hidden_rows_cannot_be_shown" and _kind(finding) == "orphan":
-        return any(write.outlived_stores for write in mesh.history.in_conflict(finding.conflict))
-    if finding.checker != "nothing_returns" or mesh.schema.has_text_key(finding.write.cell.table):
-        return False
-    return bool(finding.write.outlived_stores - {device for device, _ in finding.write.replaced})
-
-
-def _kind(finding: Finding) -> str:
-    return "" if finding.conflict is None else finding.conflict.kind
-
-
 def _has_seen(change: Change, other: Change | None) -> bool:
     """Return whether the other change led to what the author of this one was looking at."""
     while change.previous is not other and change.previous is not None:
@@ -69,5 +56,4 @@ def _did(mesh: Mesh, *actions: str, devices: Collection[str] = (), since: int = 
 KNOWN: Final[tuple[Callable[[Mesh, Finding], bool], ...]] = (
     conflict_hidden_by_a_third_write,
     conflict_lost_with_the_store,
-    rows_duplicated_after_losing_the_store,
 )

@@ -120,8 +120,16 @@ class Mesh:
 
     async def _answer_questions(self) -> None:
         for device in self.members:
-            if await device.answer():
+            if await device.answer(self._has_delivered_everything):
                 self.did(device, "answers that its file is a copy")
+
+    async def _has_delivered_everything(self) -> bool:
+        """Return whether `peers` shows every device connected to its neighbors, with nothing left to send."""
+        for device in self.members:
+            idle = {each.name for each in await device.node.peers() if each.linked and not (each.ahead or each.behind)}
+            if {each.name for each in self.members if self._are_neighbors(device, each)} - {device.name, *idle}:
+                return False
+        return True
 
     def _are_neighbors(self, one: Device, other: Device) -> bool:
         return not self.has("relay") or abs(one.number - other.number) == 1

@@ -95,8 +95,20 @@ async def rows_duplicated_after_losing_the_store(mesh):
     await act(mesh, b, "cut", "rebuild")
     await act(mesh, c, "rebuild")
     await mesh.connect([b, c])
-    for device in (b, c):
-        await device.node.wait(timeout_s=70, live_only=True)
+    await asyncio.sleep(70)  # longer than the dial backoff
+    assert "connect the other members" in (await b.node.adopted_files())[0].problem
+    await mesh.execute(a, "DELETE FROM t0")
+
+
+async def own_insert_signed_again_after_losing_the_store(mesh):
+    a, b, c = mesh.members
+    mesh.cut(c)
+    await mesh.execute(b, "INSERT INTO t0 (tag, a) VALUES ('v1', 'v2')")
+    await act(mesh, a, "pause", "cut")
+    await act(mesh, b, "rebuild")
+    await mesh.connect([b, c])
+    await asyncio.sleep(70)
+    assert mesh.rows(c)["t0"]
     await mesh.execute(a, "DELETE FROM t0")
 
 
@@ -138,8 +150,49 @@ def test_the_failure_still_occurs(name):
         conflict_with_content_that_peers_replaced,
         row_duplicated_after_release,
         deleted_row_lacks_values,
+        rows_duplicated_after_losing_the_store,
+        own_insert_signed_again_after_losing_the_store,
     ],
 )
 def test_a_history_that_once_failed_passes(script):
     outcome = play(script, devices=3)
     assert (outcome.findings, outcome.known) == ([], set())
+
+
+def test_rows_that_no_connected_member_has_are_signed_again_if_the_user_says_so():
+    async def script(mesh):
+        a, b, c = mesh.members
+        mesh.cut(c)
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
+        await act(mesh, a, "pause", "cut", "rebuild")
+        await act(mesh, b, "rebuild")
+        await mesh.connect([b, c])
+        await asyncio.sleep(70)
+        assert mesh.rows(c)["t0"] == []
+        await b.node.adopt_file(b.file, existing="copy")
+        await act(mesh, b, "pause")
+        assert [row["a"] for row in mesh.rows(c)["t0"]] == ["v2"]
+
+    assert play(script, devices=3).findings == []
+
+
+@pytest.mark.parametrize("waits", [True, False], ids=["wait", "background"])
+def test_a_deleted_row_is_fetched_through_a_relay_that_has_dropped_it_too(waits):
+    async def script(mesh):
+        a, b, c = mesh.members
+        large = mesh.history.issue("x" * 2 * PAYLOAD_BYTES)
+        await mesh.execute(a, f"INSERT INTO t0 (id, a) VALUES (1, '{large}')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, "DELETE FROM t0")
+        await act(mesh, b, "pause")
+        for device in (b, c):
+            await device.node.evict("t0", before_ms=mesh.now_ms, everything=device is b)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v2'")
+        await mesh.connect(mesh.members)
+        await (mesh.wait() if waits else asyncio.sleep(70))
+        (conflict,) = await c.node.conflicts()
+        async with mesh.deciding(c):
+            await c.node.resolve_conflict(conflict.id, prefer="a")
+        assert [(row["a"], row["b"]) for row in mesh.rows(c)["t0"]] == [(large, "v2")]
+
+    assert play(script, "relay", devices=3).findings == []

@@ -123,9 +123,7 @@ class Capture:
         if self._migration is not None and table.is_numbered:
             key = self._migration.seeds.take(workspace, table, values) or key
         if table.token is not None and table.token not in key:
-            # Not random, so that a store restored from a backup gives the same insert the same token again.
-            digest = blake3_256(workspace.context.site + cbor.encode(key))
-            key[table.token] = birth_token(note.inserted_ms or note.written_ms, digest[:4])
+            key[table.token] = insert_token(workspace, key, note.inserted_ms or note.written_ms)
         row = (table.no, table.encode_key(key))
         self._note_skipped(row, note)
         before = base_rows.get(self._tx, row)
@@ -232,6 +230,11 @@ def mesh_key(workspace: Workspace, table: BoundTable, values: Values) -> Values:
             if table.token is not None and reference is table.owner:
                 key[table.token] = (parent and workspace.token_of(reference, parent)) or 0
     return key
+
+
+def insert_token(workspace: Workspace, key: Values, at_ms: int) -> int:
+    """Return a new row's token. It is not random, so that a restored or rebuilt store gives the same one again."""
+    return birth_token(at_ms, blake3_256(workspace.context.site + cbor.encode(key))[:4])
 
 
 def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Values, unsigned: Unsigned) -> BaseRow:

@@ -24,7 +24,7 @@ from meshnode.features.adoption.file.tables import Unique, Values, differing, sa
 from meshnode.features.adoption.sync import base_rows, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.capture import is_trackable, mesh_key, new_base
+from meshnode.features.adoption.sync.capture import insert_token, is_trackable, mesh_key, new_base
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import Event
@@ -245,7 +245,7 @@ class Matcher:
                 return key
         if existing is Existing.MERGE and (matched := self._by_unique_value(workspace, own)):
             return matched
-        token = token_keys.birth_token(inserted_ms, _encode(hashed)) if inserted_ms else hashed
+        token = insert_token(workspace, {column: own[column]}, inserted_ms) if inserted_ms else hashed
         if not keys:
             return {column: own[column], token_column: token}
         candidates = [
