@@ -197,28 +197,27 @@ async def test_compaction_keeps_what_restoring_a_row_needs(tmp_path: Path) -> No
         assert (await a.compact()).events >= 4  # at least each row's insert and edit
 
 
-async def test_a_deleter_that_lost_the_row_leaves_restoring_it_to_the_editor(tmp_path: Path) -> None:
+@pytest.mark.parametrize("index", [0, 1], ids=["deleter", "editor"])
+async def test_a_device_that_lost_the_row_fetches_it(tmp_path: Path, index: int) -> None:
     async with devices(tmp_path) as mesh:
-        a, b = await start(mesh, "n")
-        assert (await a.evict("notes", before_ms=wall_ms(), everything=True)).events == 1
+        a, b = both = await start(mesh, "n")
+        assert (await both[index].evict("notes", before_ms=wall_ms(), everything=True)).events == 1
         await delete_then_edit(mesh, a, b, "n")
-        with pytest.raises(UsageError, match="resolve the conflict on the device that edited it"):
-            await resolve(a, "n", prefer="b")
-        await resolve(b, "n", prefer="b")
+        await resolve(both[index], "n", prefer="b")
         await mesh.sync()
         assert await shown(a) == await shown(b) == [Note("n", "Oat milk", "2 l")]
+        assert (await both[index].check()).count == 0
 
 
-async def test_an_editor_that_lost_the_row_leaves_restoring_it_to_the_deleter(tmp_path: Path) -> None:
+async def test_a_row_that_every_device_has_erased_is_not_restored_in_part(tmp_path: Path) -> None:
     async with devices(tmp_path) as mesh:
-        a, b = await start(mesh, "n")
-        assert (await b.evict("notes", before_ms=wall_ms(), everything=True)).events == 1
+        a, b = both = await start(mesh, "n")
+        for node in both:
+            assert (await node.evict("notes", before_ms=wall_ms(), everything=True)).events == 1
         await delete_then_edit(mesh, a, b, "n")
-        with pytest.raises(UsageError, match="meshnode rehydrate notes"):
-            await resolve(b, "n", prefer="b")
-        await resolve(a, "n", prefer="b")
-        await mesh.sync()
-        assert await shown(a) == await shown(b) == [Note("n", "Oat milk", "2 l")]
+        for node in both:
+            with pytest.raises(UsageError, match="may lack some of the deleted row's values"):
+                await resolve(node, "n", prefer="b")
 
 
 async def test_compaction_does_not_hide_a_reused_key_after_an_upgrade(tmp_path: Path) -> None:
