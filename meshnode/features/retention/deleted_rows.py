@@ -1,4 +1,4 @@
-"""Find the deleted rows whose values a conflict needs, and read and store members' answers about them (profile §27)."""
+"""Find the deleted rows whose values a conflict needs, and read and store members' answers about them (profile §28)."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.features.retention.needed_events import NeededEvents
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.model.event import Event
+from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank
 from meshnode.model.verdict import Verdict
 from meshnode.store.delivery import policies
@@ -88,8 +89,9 @@ class DeletedRows:
         members = {each.site for each in context.membership.members() if each.cutoff is None}
         sources = members & {*self._sources(table, row), *(answer.sources if is_final else ())}
         last, before = self._last_events(table, row), fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
-        is_all_there_is = sources == members and self._has_earlier_write(table, row, last)
-        whole = before.whole or (is_final and answer.whole) or is_all_there_is
+        whole = before.whole or (is_final and answer.whole)
+        if not whole and sources == members:
+            whole = self._accept_what_is_left(context, table, row)
         doubtful = not whole and (before.doubtful or context.next_position != end)
         record = FetchedRow(tuple(each.rank for each in last), whole, tuple(sorted(sources)), doubtful)
         if record != before:
@@ -140,11 +142,16 @@ class DeletedRows:
         record = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
         return {*record.sources, *([] if table.values.has_erased else [meta.read_bytes(self._tx, meta.SITE)])}
 
-    def _has_earlier_write(self, table: _Table, row: DeletedRow, events: Sequence[Event]) -> bool:
-        """Return whether there is more of the row than the edits that conflict with its delete."""
+    def _accept_what_is_left(self, context: Context, table: _Table, row: DeletedRow) -> bool:
+        """Return whether a row to which no member can add has any write. Warn if all conflict with its delete."""
+        tx = self._tx
         sql = "SELECT ours, theirs FROM meshnode_conflicts WHERE table_no = ? AND key = ? AND column_name IS NULL"
-        edits: set[Rank] = {rank for sides in self._tx.execute(sql, (table.no, row.key)) for rank in sides}
-        return any(each.columns is not None and each.rank not in edits for each in events)
+        edits: set[Rank] = {rank for sides in tx.execute(sql, (table.no, row.key)) for rank in sides}
+        writes = [event for _, event in event_log.of_row(tx, table.no, row.key) if event.columns is not None]
+        if writes and all(each.rank > row.tombstone or each.rank in edits for each in writes):
+            text = f"no member has the earlier values of deleted row {key_text(writes[0].key)}, so they cannot return"
+            context.record_notice(tx, "partial", None, text, table=table.entry.text)
+        return bool(writes)
 
 
 def _is_of(row: DeletedRow, verified: VerifiedEvent) -> bool:

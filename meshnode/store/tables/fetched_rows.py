@@ -1,4 +1,4 @@
-"""Remember what members have said about the last values of a deleted row (profile §27).
+"""Remember what members have said about the last values of a deleted row (profile §28).
 
 A record names the events that it is about, and counts only while the log has them all.
 """

@@ -7,7 +7,7 @@ import pytest
 from sim.apps.actions import send_bundle
 from sim.apps.known import KNOWN
 from sim.apps.sandbox import PAYLOAD_BYTES
-from sim.apps.scenarios import act, play
+from sim.apps.scenarios import TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
 
@@ -196,3 +196,19 @@ def test_a_deleted_row_is_fetched_through_a_relay_that_has_dropped_it_too(waits)
         assert [(row["a"], row["b"]) for row in mesh.rows(c)["t0"]] == [(large, "v2")]
 
     assert play(script, "relay", devices=3).findings == []
+
+
+def test_a_key_that_a_new_device_inserts_after_all_have_dropped_its_deleted_row():
+    async def script(mesh):
+        a, b, c = mesh.devices
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "DELETE FROM t0")
+        for device in (a, b):
+            await act(mesh, device, "sync", "compact")
+        await act(mesh, c, "cut", "join")
+        await mesh.execute(c, "INSERT INTO t0 (id, b) VALUES ('k', 'v2')")
+        await act(mesh, c, "pause", "sync")
+        assert "partial" in {each.kind for each in await b.node.notices()}
+
+    assert play(script, "late_join", devices=3, schema=TEXT_KEYS).findings == []
