@@ -37,15 +37,14 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="print what happens")
     parser.add_argument("--shrink", action="store_true", help="look for fewer steps that fail too")
     options = parser.parse_args()
-    failed, known, happened = Counter[str](), Counter[str](), Counter[str]()
+    failed, happened = Counter[str](), Counter[str]()
     for seed in range(options.seed, options.seed + options.seeds):
         outcome = run(plan_of(seed, options.features, options.steps), tell=print if options.trace else None)
         failed.update(outcome.failed)
-        known.update(outcome.known)
         happened += outcome.happened
         if outcome.findings:
             print((shrink(outcome) if options.shrink else outcome).text, flush=True)
-    summary = {"Occurrences": happened, "Seeds with known failures": known, "Seeds that fail": failed}
+    summary = {"Occurrences": happened, "Seeds that fail": failed}
     for title, counts in summary.items():
         print(f"{title}:", ", ".join(f"{name} {count}" for name, count in sorted(counts.items())) or "none")
     return 1 if failed else 0

@@ -63,9 +63,7 @@ async def nothing_lost(state: State) -> Findings:
         if write.at_risk:
             state.excuse("only on a lost disk")
         else:
-            about_values = (each for each in state.every_conflict() if each.kind not in HIDING)
-            closed = (each for each in about_values if write in state.mesh.history.in_conflict(each))
-            yield Finding(f"{write}, is neither shown nor in an open conflict", write, closed=tuple(closed))
+            yield Finding(f"{write}, is neither shown nor in an open conflict")
 
 
 def _listed(mesh: Mesh, conflicts: Iterable[ConflictView]) -> set[Write]:
@@ -85,9 +83,7 @@ async def nothing_returns(state: State) -> Findings:
         elif write.deleted_unwatched:
             state.excuse("deleted from a released file")
         else:
-            yield Finding(
-                f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it", write
-            )
+            yield Finding(f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it")
 
 
 async def hidden_rows_cannot_be_shown(state: State) -> Findings:
@@ -111,7 +107,7 @@ async def hidden_rows_cannot_be_shown(state: State) -> Findings:
             elif conflict.kind == "orphan" and _was_also_given(state, device, links):
                 state.excuse("two devices gave it a parent with one id")
             else:
-                yield Finding(f"{device.name} could show the row of its {describe(conflict)}", conflict=conflict)
+                yield Finding(f"{device.name} could show the row of its {describe(conflict)}")
 
 
 def _was_also_given(state: State, device: Device, links: set[Link]) -> bool:
@@ -188,7 +184,7 @@ async def attachments_readable(state: State) -> Findings:
                 try:
                     pieces = [each async for each in device.node.read_attachment(attachment, timeout_s=CONTENT_WAIT_S)]
                 except MeshError as error:
-                    yield Finding(f"{device.name} cannot read {write}: {error}", write)
+                    yield Finding(f"{device.name} cannot read {write}: {error}")
                 else:
                     if b"".join(pieces) != attachment.name.encode():
                         yield Finding(f"{device.name} has other content for {write}")
@@ -224,7 +220,7 @@ async def conflicts_resolve(state: State) -> Findings:
             if _has_lost_a_value(state.mesh, side.name, conflict.table):
                 state.excuse("only on a lost disk")
             else:
-                yield Finding(f"{device.name} lacks a value of its {describe(conflict)}", conflict=conflict)
+                yield Finding(f"{device.name} lacks a value of its {describe(conflict)}")
     shuffled = Chance(state.mesh.plan.seed, "conflicts").shuffled(listed)
     one_per_kind = {(each.kind, each.column is None): (device, each) for device, each in shuffled}
     for device, conflict in listed if len(listed) <= FEW_CONFLICTS else one_per_kind.values():
@@ -238,10 +234,10 @@ async def conflicts_resolve(state: State) -> Findings:
                     if _has_hidden_parent(state.mesh, conflict, side, state.conflicts[device]):
                         state.excuse("the parent's conflict comes first")
                     else:
-                        yield Finding(f"{text}: {error}", conflict=conflict, error=error)
+                        yield Finding(f"{text}: {error}")
                 else:
                     for write in missing[:1]:
-                        yield Finding(f"{text}: the file does not show {write}", write, conflict)
+                        yield Finding(f"{text}: the file does not show {write}")
 
 
 def _has_lost_a_value(mesh: Mesh, device: str, table: str) -> bool:

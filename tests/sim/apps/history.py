@@ -15,7 +15,6 @@ from meshnode.api.views.conflicts import ConflictView, SideView
 from sim.apps.schema import CONVERSION, TRACKED, Schema
 
 Rows = dict[str, list[dict[str, Any]]]
-ABSENT = ...  # the value of a cell whose row does not exist
 
 
 class Cell(NamedTuple):
@@ -52,16 +51,6 @@ class Write:
         return f"value {self.number}, which {self.device} wrote to {table}{list(key)}.{column} in step {self.step}"
 
 
-class Change(NamedTuple):
-    """A user's change to one cell. Inserting or deleting a row changes all its cells."""
-
-    device: str
-    cell: Cell
-    step: int
-    previous: Change | None  # the change whose result the user was looking at, if that is known
-    value: Any
-
-
 View = dict[Write, Cell]
 """The values that a file shows, and where."""
 
@@ -70,7 +59,6 @@ class History:
     def __init__(self, schema: Schema) -> None:
         self.step = -1
         self.writes: dict[Any, Write] = {}  # by value
-        self.changes: list[Change] = []  # in order
         self.written_links: set[Link] = set()
         self.ambiguous_tags: set[str | None] = {None}  # REPLACE gives a row another tag, and some rows have none
         self._schema = schema
@@ -124,7 +112,6 @@ class History:
         for value, cell in _cells(after):
             if value in self._issued and value not in self.writes:
                 self.writes[value] = Write(self._issued[value], device, cell, self.step)
-        self._record_changes(device, before, after)
         self.written_links |= set(self.links(after)) - set(self.links(before))
         for table in self._schema.tables:
             tags = {row["id"]: row["tag"] for row in before[table]}
@@ -132,24 +119,9 @@ class History:
                 if tags.get(row["id"], row["tag"]) != row["tag"]:
                     self.ambiguous_tags |= {row["tag"], tags[row["id"]]}
 
-    def _record_changes(self, device: str, before: Rows, after: Rows) -> None:
-        old, new = _all_cells(before), _all_cells(after)
-        for cell in {**old, **new}:
-            if old.get(cell, ABSENT) != new.get(cell, ABSENT):
-                earlier = (each for each in reversed(self.changes) if each.cell == cell)
-                previous = next((each for each in earlier if each.value == old.get(cell, ABSENT)), None)
-                self.changes.append(Change(device, cell, self.step, previous, new.get(cell, ABSENT)))
-
     def replace(self, device: str, writes: Iterable[Write]) -> None:
         for write in writes:
             write.replaced.append((device, self.step))
-
-    def changes_around(self, write: Write) -> tuple[list[Change], Change, list[Change]]:
-        """Return the earlier changes to a write's row, the write's own change, and the later ones."""
-        value = next(value for value, each in self.writes.items() if each is write)
-        own = next(each for each in self.changes if each.value == value and each.cell[:2] == write.cell[:2])
-        of_row = [each for each in self.changes if each.cell[:2] == own.cell[:2]]
-        return of_row[: of_row.index(own)], own, of_row[of_row.index(own) + 1 :]
 
     def on_side(self, conflict: ConflictView, side: SideView) -> set[Write]:
         """Return the writes on one side of a conflict, whose value is a cell's or a row's."""
@@ -171,15 +143,6 @@ def _cells(rows: Rows) -> Iterator[tuple[Any, Cell]]:
             for column in TRACKED:
                 if row.get(column) is not None:
                     yield identity(row[column]), Cell(table, key_of(row), column)
-
-
-def _all_cells(rows: Rows) -> dict[Cell, Any]:
-    return {
-        Cell(table, key_of(row), "a" if column == "title" else column): identity(value) if column in TRACKED else value
-        for table in rows
-        for row in rows[table]
-        for column, value in row.items()
-    }
 
 
 def key_of(row: Mapping[str, Any]) -> tuple[Any, ...]:

@@ -13,10 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView
-from meshnode.errors import MeshError
 from sim.apps.application import Statement
 from sim.apps.device import Device
-from sim.apps.history import History, Rows, View, Write
+from sim.apps.history import History, Rows, View
 from sim.apps.plan import Plan
 from sim.apps.sandbox import Sandbox
 from sim.apps.schema import version_of
@@ -28,13 +27,9 @@ SHOWN_CHARACTERS = 24  # of a value in the trace
 
 
 class Finding(NamedTuple):
-    """A broken promise, with what it is about."""
+    """A broken promise."""
 
     text: str
-    write: Write | None = None
-    conflict: ConflictView | None = None
-    error: MeshError | None = None
-    closed: tuple[ConflictView, ...] = ()  # the closed conflicts that have the write
     checker: str = ""
 
 
@@ -44,9 +39,7 @@ class Mesh:
         self.schema = plan.schema
         self.history = History(self.schema)
         self.happened = Counter[str]()
-        self.last_step: dict[tuple[str, str], int] = {}  # by device and action
         self.findings: list[Finding] = []
-        self.known: set[str] = set()  # the expected failures that occurred
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.members: list[Device] = []
         self.not_upgraded = self.devices[-1:] if self.has("upgrade") else []
@@ -73,7 +66,6 @@ class Mesh:
     def did(self, device: Device, action: str, detail: object = "") -> None:
         """Count an action that took effect, and trace it."""
         self.happened[action] += 1
-        self.last_step[device.name, action] = self.history.step
         self.note(f"step {self.history.step}: {device.name} {action} {detail}".rstrip())
 
     # --- Devices and connections

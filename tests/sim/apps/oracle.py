@@ -1,11 +1,10 @@
-"""Wait for the mesh to sync, run the checkers, and tell known failures from new ones."""
+"""Wait for the mesh to sync, and run the checkers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from sim.apps.checkers import Checker, State
-from sim.apps.known import KNOWN
 from sim.apps.mesh import Finding, Mesh, describe
 
 
@@ -39,9 +38,5 @@ def _difference(mesh: Mesh) -> str:
 
 
 def _report(mesh: Mesh, finding: Finding) -> None:
-    known = next((each.__name__ for each in KNOWN if each(mesh, finding)), None)
-    mesh.note(f"{known or finding.checker}: {finding.text}")
-    if known is None:
-        mesh.findings.append(finding)
-    else:
-        mesh.known.add(known)
+    mesh.note(f"{finding.checker}: {finding.text}")
+    mesh.findings.append(finding)

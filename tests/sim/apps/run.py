@@ -29,7 +29,6 @@ Script = Callable[[Mesh], Awaitable[None]]
 class Outcome:
     plan: Plan
     findings: list[Finding]
-    known: set[str]  # expected failures
     happened: Counter[str]
 
     @property
@@ -64,7 +63,7 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
         mesh = Mesh(plan, sandbox, Path(folder), tell)
         with logged_errors(mesh), earlier_releases(mesh):
             loop.run_until_complete(_run(mesh, script))
-    return Outcome(plan, mesh.findings, mesh.known, mesh.happened)
+    return Outcome(plan, mesh.findings, mesh.happened)
 
 
 async def _run(mesh: Mesh, script: Script) -> None:

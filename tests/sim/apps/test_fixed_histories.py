@@ -236,7 +236,7 @@ async def edit_of_a_reinserted_row(mesh):
 )
 def test_a_history_with_text_keys_passes(script):
     outcome = play(script, schema=TEXT_KEYS)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 @pytest.mark.parametrize(
@@ -255,7 +255,7 @@ def test_a_history_with_text_keys_passes(script):
 )
 def test_a_history_with_integer_keys_passes(script):
     outcome = play(script)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 async def relay_compacts_before_it_passes_a_write_on(mesh):
@@ -272,7 +272,7 @@ async def relay_compacts_before_it_passes_a_write_on(mesh):
 
 def test_wait_ends_behind_a_relay_that_has_compacted():
     outcome = play(relay_compacts_before_it_passes_a_write_on, "relay", devices=3)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 async def new_device_is_dialed_by_a_member_that_has_not_heard_of_it(mesh):
@@ -288,9 +288,9 @@ async def new_device_is_dialed_by_a_member_that_has_not_heard_of_it(mesh):
 
 def test_a_device_can_introduce_itself_to_a_member_that_dials_it():
     outcome = play(new_device_is_dialed_by_a_member_that_has_not_heard_of_it, "late_join", devices=3)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 def test_a_converted_edit_stays_in_its_conflict():
     outcome = play(migration_converts_an_edit_that_is_in_conflict, "migrations")
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []

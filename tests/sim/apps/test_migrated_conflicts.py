@@ -24,7 +24,7 @@ async def values_typed_just_before_a_migration(mesh):
 def test_a_conflict_outlives_a_migration(migration):
     schema = Schema([Table("text", ("t0", "t0")), Table("text", ("t0", "t0"))], [(migration, "t0")])
     outcome = play(values_typed_just_before_a_migration, "migrations", schema=schema)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 async def rename_of_a_null_whose_edit_the_file_never_showed(mesh):
@@ -41,7 +41,7 @@ async def rename_of_a_null_whose_edit_the_file_never_showed(mesh):
 def test_a_rename_does_not_clear_an_edit():
     schema = Schema([Table("text", ("t0", "t0")), Table("text", ("t0", "t0"))], [("convert", "t1"), ("rename", "t0")])
     outcome = play(rename_of_a_null_whose_edit_the_file_never_showed, "migrations", schema=schema)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 async def choice_of_a_parent_whose_id_was_used_again(mesh):
@@ -89,11 +89,11 @@ async def row_renumbered_after_a_rename_that_its_author_lacks(mesh):
 @pytest.mark.slow
 def test_a_converted_row_is_not_restored_before_the_migration():
     outcome = play(converted_parent_restored_by_an_older_version, "migrations", devices=3)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 @pytest.mark.slow
 def test_a_new_id_keeps_the_value_of_a_renamed_column():
     schema = Schema([Table("rowid", ("t0", "t0")), Table("rowid", ("t0", "t0"))], [("rename", "t0")])
     outcome = play(row_renumbered_after_a_rename_that_its_author_lacks, "migrations", schema=schema)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []

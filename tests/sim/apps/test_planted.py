@@ -48,7 +48,7 @@ def test_every_checker_has_a_fault():
 
 def test_the_scenario_passes_without_a_fault():
     outcome = play(collisions, "migrations")
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 @pytest.mark.slow

@@ -17,7 +17,7 @@ from sim.watch import EXCUSE
 ROOT = Path(__file__).parents[3]
 GROUPS = (range(1, 13), range(13, 25))  # each is one test, so that two workers can share them
 
-# The number of a group's seeds in which an excuse or an expected failure may occur. One that spreads may hide a fault.
+# The number of a group's seeds in which an excuse may occur. One that spreads may hide a fault.
 RARELY = 3
 ALLOWED = {
     "another row has the id of the parent": 5,
@@ -44,8 +44,7 @@ def test_the_fixed_seeds_pass(seeds):
     outcomes = [run(plan_of(seed)) for seed in seeds]
     assert "\n".join(each.text for each in outcomes if each.findings) == ""
     assert EXPECTED - {name for each in outcomes for name in each.happened} == set()
-    tolerated = Counter(name for each in outcomes for name in each.known)
-    tolerated.update(name.removeprefix(EXCUSE) for each in outcomes for name in each.happened if EXCUSE in name)
+    tolerated = Counter(name.removeprefix(EXCUSE) for each in outcomes for name in each.happened if EXCUSE in name)
     assert {name: count for name, count in tolerated.items() if count > ALLOWED.get(name, RARELY)} == {}
 
 
@@ -54,7 +53,7 @@ def test_the_command_in_a_report_replays_its_run_exactly():
     plan = plan_of(3, features=("crashes", "blobs", "backups"))
     plan, trace = replace(plan, steps=plan.steps[:30]), []
     run(plan, tell=trace.append)
-    _, *arguments = shlex.split(Outcome(plan, [], set(), Counter()).text)
+    _, *arguments = shlex.split(Outcome(plan, [], Counter()).text)
     environment = {**os.environ, "PYTHONHASHSEED": "random"}
     replay = subprocess.run([sys.executable, *arguments], cwd=ROOT, env=environment, capture_output=True, text=True)
     assert replay.stdout.startswith("\n".join(trace)), replay.stderr

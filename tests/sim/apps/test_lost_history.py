@@ -1,11 +1,10 @@
-"""A short history for each expected failure. When one is fixed, delete it from `known.py` and assert that it passes."""
+"""Histories in which devices drop their history, lose their store, or hear of a write only through others."""
 
 import asyncio
 
 import pytest
 
 from sim.apps.actions import send_bundle
-from sim.apps.known import KNOWN
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
@@ -134,15 +133,11 @@ async def conflict_with_content_that_peers_replaced(mesh):
     await act(mesh, c, "compact")
 
 
-@pytest.mark.parametrize("name", [each.__name__ for each in KNOWN])
-def test_the_failure_still_occurs(name):
-    outcome = play(globals()[name], devices=3)
-    assert (outcome.findings, outcome.known) == ([], {name})
-
-
 @pytest.mark.parametrize(
     "script",
     [
+        conflict_hidden_by_a_third_write,
+        conflict_lost_with_the_store,
         winner_replaced_in_the_file,
         row_of_a_conflict_deleted_in_the_file,
         key_changed_after_an_unseen_edit,
@@ -156,7 +151,7 @@ def test_the_failure_still_occurs(name):
 )
 def test_a_history_that_once_failed_passes(script):
     outcome = play(script, devices=3)
-    assert (outcome.findings, outcome.known) == ([], set())
+    assert outcome.findings == []
 
 
 def test_rows_that_no_connected_member_has_are_signed_again_if_the_user_says_so():
