@@ -89,9 +89,10 @@ class DeletedRows:
         members = {each.site for each in context.membership.members() if each.cutoff is None}
         sources = members & {*self._sources(table, row), *(answer.sources if is_final else ())}
         last, before = self._last_events(table, row), fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
-        whole = before.whole or (is_final and answer.whole)
-        if not whole and sources == members:
-            whole = self._accept_what_is_left(context, table, row)
+        writes = [event for _, event in event_log.of_row(self._tx, table.no, row.key) if event.columns is not None]
+        whole = bool(writes) and (before.whole or (is_final and answer.whole) or sources == members)
+        if whole and not before.whole:
+            self._warn_if_partial(context, table, row, writes)
         doubtful = not whole and (before.doubtful or context.next_position != end)
         record = FetchedRow(tuple(each.rank for each in last), whole, tuple(sorted(sources)), doubtful)
         if record != before:
@@ -142,16 +143,14 @@ class DeletedRows:
         record = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
         return {*record.sources, *([] if table.values.has_erased else [meta.read_bytes(self._tx, meta.SITE)])}
 
-    def _accept_what_is_left(self, context: Context, table: _Table, row: DeletedRow) -> bool:
-        """Return whether a row to which no member can add has any write. Warn if all conflict with its delete."""
+    def _warn_if_partial(self, context: Context, table: _Table, row: DeletedRow, writes: Sequence[Event]) -> None:
+        """Record a notice if nothing is left of a row but the writes that conflict with its delete."""
         tx = self._tx
         sql = "SELECT ours, theirs FROM meshnode_conflicts WHERE table_no = ? AND key = ? AND column_name IS NULL"
         edits: set[Rank] = {rank for sides in tx.execute(sql, (table.no, row.key)) for rank in sides}
-        writes = [event for _, event in event_log.of_row(tx, table.no, row.key) if event.columns is not None]
-        if writes and all(each.rank > row.tombstone or each.rank in edits for each in writes):
+        if all(each.rank > row.tombstone or each.rank in edits for each in writes):
             text = f"no member has the earlier values of deleted row {key_text(writes[0].key)}, so they cannot return"
             context.record_notice(tx, "partial", None, text, table=table.entry.text)
-        return bool(writes)
 
 
 def _is_of(row: DeletedRow, verified: VerifiedEvent) -> bool:
