@@ -26,6 +26,8 @@ class Holding(IntFlag):
     NONE = 0
     SERVES = 1  # it has the content, and may send it to the asker
     NEEDS = 2  # it is still waiting for the content, or a row that refers to it is
+    PEERS_LACK = 4  # each of its connected peers has said that it cannot supply the content
+    ALL_LACK = 8  # it has found that no member can
 
 
 class Ask(NamedTuple):

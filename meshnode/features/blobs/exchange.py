@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_filter import PeerFilter
@@ -28,6 +28,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.util.tasks import BackgroundTasks
+from meshnode.wire.blob_frames import Holding
 from meshnode.wire.frames import FEATURE_BLOBS
 
 UNSUPPORTED: Final = "blob-unsupported"
@@ -36,6 +37,8 @@ UNAVAILABLE_AFTER_S: Final = 5.0  # how long a blob may have no source before it
 FIRST_RETRY_S: Final = 0.02
 LONGEST_RETRY_S: Final = 2.0
 _RETRY_GROWTH: Final = 1.5
+
+_Links: TypeAlias = Callable[[], frozenset[bytes]]  # returns the sites that a peer is connected to
 
 logger = logging.getLogger("meshnode.network")
 
@@ -60,19 +63,19 @@ class BlobExchange:
         """Stop all transfers."""
         await self._tasks.stop()
 
-    def connected(self, link: Link, offered: PeerFilter, sends_rows: Callable[[], bool]) -> None:
+    def connected(self, link: Link, offered: PeerFilter, sends_rows: Callable[[], bool], peer_links: _Links) -> None:
         """Start the tasks of a link whose hello has arrived. They end with the link.
 
         Transfers pause while a local write is queued, and while `sends_rows` is true.
         """
         link.allow_streams(FEATURE_BLOBS in offered.features)
         pacer = Pacer(self._storage.changed, lambda: not (sends_rows() or self._storage.jobs_waiting()[0]))
-        self._tasks.spawn(self._run(link, offered, pacer))
+        self._tasks.spawn(self._run(link, offered, pacer, peer_links))
 
-    async def _run(self, link: Link, offered: PeerFilter, pacer: Pacer) -> None:
+    async def _run(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
         tasks, fetching, confirming = BackgroundTasks(), Requester(link, pacer), Requester(link)
-        server = BlobServer(self._storage, link, offered, pacer)
-        fetcher = BlobFetcher(self._storage, link.site, fetching, self._claimed)
+        server = BlobServer(self._storage, link, offered, pacer, partial(self._sought, asker=link.site))
+        fetcher = BlobFetcher(self._storage, link.site, fetching, self._claimed, peer_links)
         self._fetchers.append(fetcher)
         if FEATURE_BLOBS in offered.features:
             confirm = partial(confirm_blobs, self._storage, link.site, offered, confirming)
@@ -138,14 +141,21 @@ class BlobExchange:
 
     async def _mark_lost(self, stalled: list[StoredBlob]) -> None:
         """Give up the blobs of conflicts that every member lacks, so that `wait` ends."""
-        context = self._storage.engine.context
-        lacking = {fetcher.peer: fetcher.lacking for fetcher in self._fetchers}
-        others = [
-            each.site for each in context.membership.members() if each.cutoff is None and each.site != context.site
-        ]
-        nowhere = [each for each in stalled if all(each.blob in lacking.get(site, ()) for site in others)]
+        nowhere = [each for each in stalled if Holding.ALL_LACK in self._sought(each.blob)]
         if nowhere and (lost := await self._storage.read(lambda tx: only_for_conflicts(tx, nowhere))):
             await self._storage.transact(partial(_record_lost, lost))
+
+    def _sought(self, blob: Blob, asker: bytes = b"") -> Holding:
+        """Return who is known to lack a blob. An asker is not told its own conclusion, which may be outdated."""
+        lacks = [(each.peer, each.lacking[blob]) for each in self._fetchers if blob in each.lacking]
+        if len(lacks) < len(self._fetchers):
+            return Holding.NONE
+        context = self._storage.engine.context
+        sites = {context.site, *(site for peer, lack in lacks for site in (peer, *lack.sites))}
+        is_nowhere = any(lack.everyone for peer, lack in lacks if peer != asker) or all(
+            each.site in sites for each in context.membership.members() if each.cutoff is None
+        )
+        return Holding.PEERS_LACK | Holding.ALL_LACK if is_nowhere else Holding.PEERS_LACK
 
     async def _warn_unsupported(self, peer: bytes, offered: PeerFilter) -> None:
         """Record a notice once there is a blob that this peer would receive if it could."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshnode.errors import MalformedError, NoRoomError, TransportError
 from meshnode.features.blobs import parts
@@ -26,18 +26,33 @@ UNSTORED_PARTS: Final = 3  # received parts that wait for the writer; a kill los
 DISTRUST_S: Final = 60.0  # how long a peer is not asked for a blob after it sent a wrong part of it
 
 
+class Lack(NamedTuple):
+    """Who else lacks a blob, according to a peer that does."""
+
+    sites: Collection[bytes]
+    everyone: bool
+
+
 class BlobFetcher:
     """Fetches from one peer. `claimed` has the blobs that any fetcher is downloading, so that each arrives once."""
 
-    def __init__(self, storage: Storage, peer: bytes, requester: Requester, claimed: set[Blob]) -> None:
+    def __init__(
+        self,
+        storage: Storage,
+        peer: bytes,
+        requester: Requester,
+        claimed: set[Blob],
+        peer_links: Callable[[], frozenset[bytes]],
+    ) -> None:
         self.available: set[Blob] = set()
         """The wanted blobs that the peer can supply."""
-        self.lacking: set[Blob] = set()
+        self.lacking: dict[Blob, Lack] = {}
         """The wanted blobs that the peer has said it cannot supply."""
         self._storage = storage
         self.peer = peer
         self._requester = requester
         self._claimed = claimed
+        self._peer_links = peer_links
         self._distrusted: dict[Blob, float] = {}  # until this time of the event loop
         self._planned = (0, 0.0)  # the store's `blob_changes` and the time when the round began
         self._stored_any = False
@@ -52,13 +67,20 @@ class BlobFetcher:
         wanted, self._reserved = await self._storage.read(_plan)
         candidates = [blob for blob in wanted if blob not in self._distrusted]
         self.available.intersection_update(candidates)
-        self.lacking.intersection_update(candidates)
+        self.lacking = {blob: self.lacking[blob] for blob in candidates if blob in self.lacking}
         for start in range(0, len(candidates), BLOBS_PER_QUESTION):
             page = candidates[start : start + BLOBS_PER_QUESTION]
-            answers = zip(page, await self._requester.ask(page), strict=True)
+            links = self._peer_links()  # read first, because the answer says nothing of a later connection
+            answers = list(zip(page, await self._requester.ask(page), strict=True))
             served = [blob for blob, holding in answers if Holding.SERVES in holding]
             self.available = self.available.difference(page).union(served)
-            self.lacking = self.lacking.union(page).difference(served)
+            for blob, holding in answers:
+                if Holding.SERVES in holding:
+                    self.lacking.pop(blob, None)
+                else:
+                    self.lacking[blob] = Lack(
+                        links if Holding.PEERS_LACK in holding else (), Holding.ALL_LACK in holding
+                    )
             for blob in served:
                 if self._is_outdated():
                     return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
@@ -16,13 +17,16 @@ from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import cancel_and_wait
-from meshnode.wire.blob_frames import REQUEST_BYTES, Ask, Get, decode_request_untrusted
+from meshnode.wire.blob_frames import REQUEST_BYTES, Ask, Get, Holding, decode_request_untrusted
 
 
 class BlobServer:
     """Serves one peer. Scope and policy are applied to every part, so a change also stops a transfer in progress."""
 
-    def __init__(self, storage: Storage, link: Link, offered: PeerFilter, pacer: Pacer) -> None:
+    def __init__(
+        self, storage: Storage, link: Link, offered: PeerFilter, pacer: Pacer, sought: Callable[[Blob], Holding]
+    ) -> None:
+        self._sought = sought  # where this node has looked for a blob in vain
         self._storage = storage
         self._link = link
         self._offered = offered
@@ -49,7 +53,8 @@ class BlobServer:
             self._link.close(error.code, str(error))
 
     async def _holdings(self, request: Ask) -> bytes:
-        return await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._allowed(tx)))
+        stored = await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._allowed(tx)))
+        return bytes(flags | self._sought(blob) for blob, flags in zip(request.blobs, stored, strict=True))
 
     async def _send_parts(self, stream: SideStream, request: Get) -> None:
         """Send each part while the next is read."""

@@ -16,7 +16,7 @@ from meshnode.net.transport.link import Link
 from meshnode.wire.blob_frames import Ask, Get, Holding
 
 _PIECE_BYTES: Final = 32 * KIB  # a pause begins between two pieces
-_KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS
+_KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS | Holding.PEERS_LACK | Holding.ALL_LACK
 
 
 async def send(stream: SideStream, data: bytes, pacer: Pacer | None = None) -> None:

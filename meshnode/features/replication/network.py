@@ -373,7 +373,12 @@ class Network:
         self._peer_states[driver.peer] = live_peer_state(driver, replace(before, newest=hello.max_hlc.get(driver.peer)))
         self._broadcast_links()
         self._reports.connected(driver)
-        self._blobs.connected(driver.link, driver.offered, lambda: driver.session.is_sending)
+        self._blobs.connected(
+            driver.link,
+            driver.offered,
+            lambda: driver.session.is_sending,
+            lambda: driver.session.peer_links or frozenset(),
+        )
         if FEATURE_IROH in greeted.features:
             self._iroh_directory.connected(driver)
         self._moved(driver)

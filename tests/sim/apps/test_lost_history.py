@@ -207,3 +207,16 @@ def test_a_key_that_a_new_device_inserts_after_all_have_dropped_its_deleted_row(
         assert "partial" in {each.kind for each in await b.node.notices()}
 
     assert play(script, "late_join", devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_wait_ends_behind_relays_if_no_member_has_the_content_of_a_conflict():
+    async def script(mesh):
+        a, b, *_ = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+        await act(mesh, b, "sync", "fill_quota")
+        await mesh.execute(a, f"UPDATE t0 SET a = '{mesh.history.issue('x' * 2 * PAYLOAD_BYTES)}'")
+        await act(mesh, b, "pause")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v2'")
+        await act(mesh, a, "pause", "rebuild")
+
+    assert play(script, "relay", devices=4).findings == []
