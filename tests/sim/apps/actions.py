@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from operator import length_hint
 
 import meshnode
 from meshnode import Attachment
@@ -17,6 +18,7 @@ from sim.apps.checkers import QUICK
 from sim.apps.device import Device
 from sim.apps.mesh import GLANCE_S, Mesh, describe
 from sim.apps.oracle import check
+from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.schema import version_of
 from sim.chance import Chance
 
@@ -240,6 +242,8 @@ def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> Non
         each.at_risk |= written or any(name == device.name and step > safe_step for name, step in each.replaced)
         if each.device == device.name and each.step > safe_step and str(value).startswith("meshnode-attachment:"):
             device.lost_attachments.append(Attachment.parse(value).name)
+        if written and length_hint(value) > PAYLOAD_BYTES:
+            mesh.lost_values.append(value.encode() if isinstance(value, str) else value)
     mesh.did(device, action)
 
 

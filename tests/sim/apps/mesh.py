@@ -19,9 +19,11 @@ from sim.apps.history import History, Rows, View
 from sim.apps.plan import Plan
 from sim.apps.sandbox import Sandbox
 from sim.apps.schema import version_of
+from sim.watch import EXCUSE
 
 GLANCE_S = 3  # the timeout of one `wait`
 WAIT_S = 150  # longer than the dial backoff, and the minute before a peer restarts its stream
+STALLED_S = 15  # longer than a node looks for content before it reports that nobody has it
 ROUNDS = 10  # a device may answer what it receives with a repair
 SHOWN_CHARACTERS = 24  # of a value in the trace
 
@@ -40,6 +42,7 @@ class Mesh:
         self.history = History(self.schema)
         self.happened = Counter[str]()
         self.findings: list[Finding] = []
+        self.lost_values: list[bytes] = []  # large ones, whose only copy may have been on a lost disk
         self.devices = [Device(sandbox, folder, number) for number in range(plan.devices)]
         self.members: list[Device] = []
         self.not_upgraded = self.devices[-1:] if self.has("upgrade") else []
@@ -106,9 +109,18 @@ class Mesh:
                     if self.now_ms >= end_ms:
                         return f"wait on {device.name} timed out: {result.reason} {result.behind}"
                     await self._answer_questions()
+                    if self.now_ms >= end_ms - 1000 * (timeout_s - STALLED_S):
+                        await self._supply_lost_content(device)
             if before == [self.rows(device) for device in self.members]:
                 return ""
         return "the files keep changing"
+
+    async def _supply_lost_content(self, device: Device) -> None:
+        """Add the large values of lost disks again if a row waits for content. `wait` rightly fails without it."""
+        if self.lost_values and (await device.node.status()).blobs.waiting_rows:
+            self.happened[EXCUSE + "a row's content was only on a lost disk"] += 1
+            while self.lost_values:
+                await device.node.add_attachment(self.lost_values.pop(), name="recovered")
 
     async def _answer_questions(self) -> None:
         for device in self.members:
