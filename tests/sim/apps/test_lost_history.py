@@ -220,3 +220,18 @@ def test_wait_ends_behind_relays_if_no_member_has_the_content_of_a_conflict():
         await act(mesh, a, "pause", "rebuild")
 
     assert play(script, "relay", devices=4).findings == []
+
+
+@pytest.mark.parametrize("write", ["UPDATE t0 SET a = 'v4' WHERE id = 1", "DELETE FROM t0 WHERE id = 1"])
+def test_a_file_without_its_store_has_not_seen_an_edit_just_because_that_predates_its_checkout(write):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1'), (2, NULL)")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2' WHERE id = 1")
+        await act(mesh, b, "pause")
+        await b.node.put("t0", {"id": 2}, {"w": 1})  # causes a checkout
+        await act(mesh, b, "rebuild")
+        await mesh.execute(b, write)
+
+    assert play(script).findings == []

@@ -27,6 +27,7 @@ from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capture import insert_token, is_trackable, mesh_key, new_base
 from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
 from meshnode.model.hlc import Rank
@@ -66,6 +67,7 @@ class Matcher:
         self._root_id = root_id
         self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
         self._doubts: dict[bytes, _Doubt] = {}
+        self._inserted: set[bytes] = set()  # the rows that the application may have created itself
         self._indexes: list[Unique] = []
         self._is_new = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
@@ -110,7 +112,7 @@ class Matcher:
                 if written_ms(stored.newest([name])) <= had_ms and not _has_had(events, name, base.view.get(name))
             ]
             unproven = [name for name in base.unsigned.unproven if name not in written]
-            seen = [name for name in written if self._has_shown(workspace, stored.newest([name]))]
+            seen = [name for name in written if self._has_shown(workspace, key, stored.newest([name]))]
             values = {**base.values, **{name: stored.values.get(name) for name in seen}}  # others become conflicts
             kept = {**base.kept, **{name: base.own.get(name) for name in written}}
             nulls = [name for name in base.unsigned.nulls if name not in seen]
@@ -125,11 +127,25 @@ class Matcher:
             (table.no, table.no),
         )
 
-    def _has_shown(self, workspace: Workspace, rank: Rank) -> bool:
-        """Return whether the file has shown a write. One from before its last checkout may have arrived after it."""
+    def _has_shown(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
+        """Return whether the file is known to have shown a write. Another site's can arrive after its date."""
         end = self._state.released_position
+        if end is None and rank[SITE_OF_RANK] != workspace.context.site and not self._is_origin(workspace, key, rank):
+            return False
         arrived_later = end is not None and any(each >= end for each in event_log.positions_of(workspace.tx, [rank]))
         return written_ms(rank) <= self._synced_ms and not arrived_later
+
+    def _is_origin(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
+        """Return whether a write is the only one from which the file can have got a row."""
+        tx, table = workspace.tx, self._table
+        may_lack_insert = self._state.was_ahead or history_gaps.of_table(
+            tx, workspace.context.tables.numbered(tx, table.no)
+        )
+        if may_lack_insert or key in self._inserted:
+            return False
+        events = [event for _, event in event_log.of_row(tx, table.no, key)]
+        has_one_insert = table.is_numbered or len({event.site for event in events}) == 1
+        return bool(events) and events[0].rank == rank and has_one_insert
 
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
         """Return whether the noted writes are events already. Their notes stay in the file until a checkout."""
@@ -148,6 +164,8 @@ class Matcher:
         stored = None if self._is_new else store_rows.load(workspace.tx, table, row[1])
         if note is not None and stored is not None and self._is_signed(workspace, row, note):
             note = None
+        if note is not None and note.inserted_ms and stored is not None:
+            self._inserted.add(row[1])
         if stored is not None and state.existing is Existing.UNIDENTIFIED and (note is None or state.pristine):
             self._require_known_values(workspace, row, own, stored)
         if len(table.app.key) == 1 and differing(values, key, table.app.key_names):
@@ -215,12 +233,17 @@ class Matcher:
         if self._is_signed(workspace, row, note):
             return
         stored = store_rows.load(workspace.tx, table, row[1])
+        if note.inserted_ms:
+            self._inserted.add(row[1])
         known = base_rows.get(workspace.tx, row) is not None
         if stored is None or not stored.state.exists or known:
             return
         if stored.state.tombstone is None or written_ms(stored.state.tombstone) < at_ms:
-            seen_ms = at_ms if self._state.existing is Existing.CURRENT else self._synced_ms
-            unseen = {name for name in table.app.columns if written_ms(stored.newest([name])) > seen_ms}
+            ranks = {name: stored.newest([name]) for name in table.app.columns}
+            if self._state.existing is Existing.CURRENT:
+                unseen = {name for name, rank in ranks.items() if written_ms(rank) > at_ms}
+            else:
+                unseen = {name for name, rank in ranks.items() if not self._has_shown(workspace, row[1], rank)}
             had = {name: each for name, each in stored.values.items() if name not in unseen}  # others become a conflict
             base = BaseRow(had, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
             base_rows.replace(workspace.tx, row, None, base)
