@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from operator import length_hint
+from operator import attrgetter, length_hint
 
 import meshnode
 from meshnode import Attachment
+from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError, NoRoomError, NotFoundError, UsageError
 from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
@@ -283,7 +284,8 @@ async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
     if not (device.is_adopted and await _is_current(device) and await device.node.conflicts()):
         return
     async with mesh.deciding(device):
-        for conflict in chance.shuffled(await device.node.conflicts())[:1]:
+        listed = await device.node.conflicts()
+        for conflict in chance.shuffled(listed)[:1]:
             chosen, other = chance.shuffled((conflict.ours, conflict.theirs))
             try:
                 await device.node.resolve_conflict(conflict.id, prefer=chosen.site)
@@ -296,7 +298,16 @@ async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
                 mesh.history.replace(device.name, rejected - mesh.view(device).keys())
                 for each in rejected if chosen.site != other.site else ():
                     each.rejected = True
+                _reject_other_heads(mesh, conflict, listed)
                 mesh.did(device, "resolves", f"for {chosen.name} the {describe(conflict)}")
+
+
+def _reject_other_heads(mesh: Mesh, resolved: ConflictView, listed: list[ConflictView]) -> None:
+    """Choosing a cell's value decides against all the others that were listed for that cell."""
+    cell = attrgetter("kind", "table", "key", "column")
+    for each in listed if resolved.kind == "write" and resolved.column else ():
+        for write in mesh.history.in_conflict(each) - mesh.history.in_conflict(resolved):
+            write.rejected |= cell(each) == cell(resolved)
 
 
 async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
