@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from meshnode.codec import cbor
 from meshnode.engine.apply import content_retry, withheld_retry
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.group_commit import commit_group

@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home

@@ -22,7 +22,7 @@ from support.engines import Bench
 from support.records import site_key
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.scope import Scope
 

@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from support.nodes import PATIENCE_S, TABLE, Process, free_port, pair_of_homes
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.runtime.engine import Engine

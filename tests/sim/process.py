@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from support.mesh_context import START_MS
 from support.store_jobs import Job
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.policy import apply_policy
 from meshnode.engine.members.membership import add_records, load_introduction

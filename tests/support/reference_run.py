@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import cbor2
 from blake3 import blake3
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import MeshError
 from meshnode.features.integrity.check import check_store

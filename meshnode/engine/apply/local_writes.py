@@ -12,8 +12,7 @@ import msgspec
 from meshnode.codec import cbor
 from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import Batch
-from meshnode.engine.apply.local_changes import API_VIEW, View
-from meshnode.engine.apply.local_changes import LocalChange as LocalChange
+from meshnode.engine.apply.local_changes import API_VIEW, LocalChange, View
 from meshnode.engine.core.ancestry_periods import start_for_writing
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, PAYLOAD_COLUMNS
 from meshnode.store.log import held

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import View
-from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, differing

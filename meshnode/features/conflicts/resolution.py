@@ -13,8 +13,8 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import View
-from meshnode.engine.apply.local_writes import LocalChange, may_write, require_table, write_changes
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_writes import may_write, require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import is_writing
@@ -165,9 +165,8 @@ def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowS
     key, tombstone = conflict.key_bytes, state.tombstone
     if tombstone is not None and not deleted_values.are_known(tx, entry, key, tombstone, lacks_columns=lacks_columns):
         raise UsageError(
-            "this device may lack some of the deleted row's values: resolve the conflict on the device that edited "
-            f"it or deleted it, try again after `meshnode rehydrate {entry.text}` and `meshnode wait`, or write the "
-            "row directly"
+            "this device may lack some of the deleted row's values: try again after `meshnode wait`, resolve the "
+            "conflict on the device that edited it or deleted it, or write the row directly"
         )
 
 

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from meshnode.api.interface import values_size
 from meshnode.api.views.common import Key, parse_table
 from meshnode.api.views.history import RevertedRow, RevertReport
-from meshnode.engine.apply.local_changes import View
-from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.features.adoption.sync.limits import payloads

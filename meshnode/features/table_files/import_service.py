@@ -13,7 +13,8 @@ from typing import Final
 from meshnode.api.interface import DEFAULT_IMPORT, Operations
 from meshnode.api.views.common import RowChange, parse_table
 from meshnode.api.views.table_files import ImportOptions, TableImport
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError, UsageError
 from meshnode.features.table_files.checked_file import CheckedFile, RowBatch

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange, require_table
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.core.context import Context
 from meshnode.merge.rows import RowState
 from meshnode.store.sqlite.database import Tx

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import View, starting_from
-from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
+from meshnode.engine.apply.local_changes import LocalChange, View, starting_from
+from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError

@@ -18,7 +18,8 @@ from meshnode.api.views.common import (
     table_text,
 )
 from meshnode.api.views.schema import RemovedTableView
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, classify
 from meshnode.engine.schema import alter, merge_rules, removal

@@ -18,7 +18,7 @@ from mesh_homes import TABLE, both, own
 from peer import BATCH, GAP_S, INFO, LIVE, PORT, ROLE, N, check, emit, key, maxrss_kb, now, now_ns, stamped, workload
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.model.scope import Scope

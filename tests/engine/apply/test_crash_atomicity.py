@@ -14,7 +14,7 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.delivery import outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.members.transitions import apply_membership_change

@@ -10,7 +10,7 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope

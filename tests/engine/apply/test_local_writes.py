@@ -10,7 +10,7 @@ import pytest
 from support.engines import NOTES, PLAIN, Bench, members
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import MeshError, NotFoundError, StoreError, UsageError
 from meshnode.model.hlc import Hlc

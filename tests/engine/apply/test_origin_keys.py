@@ -7,7 +7,7 @@ import pytest
 from support.engines import Bench
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import UsageError
 from meshnode.testing import LocalMesh

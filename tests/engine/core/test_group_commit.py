@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.errors import CorruptStateError, StoreError, UsageError
 from meshnode.store.sqlite.writer import Job
 

@@ -15,7 +15,7 @@ from support.records import site_key
 from test_purge import judge_anew, retired
 
 from meshnode.api.views.common import ChangeView
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.retention import eviction
 from meshnode.features.tables.change_cursor import begin

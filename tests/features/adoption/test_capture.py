@@ -8,7 +8,7 @@ from support.engines import members
 from support.records import site_key
 from support.working_copies import adopted, agreed, devices, sync
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption import status, working_copy
 from meshnode.features.retention.erasure import forget
 from meshnode.store.tables import skipped_versions

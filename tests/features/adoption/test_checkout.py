@@ -5,7 +5,8 @@ from itertools import count
 import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.sync import batches
 from meshnode.features.adoption.working_copy import WAIT_TEXTS
 from meshnode.model.changeset import ChangesetClock, mark_of, without_mark

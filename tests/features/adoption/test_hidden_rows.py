@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import adopted, agreed, sync
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 
 TAGS = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name TEXT UNIQUE, color);
 CREATE TABLE note (id INTEGER PRIMARY KEY, body, tag REFERENCES tag);

@@ -5,7 +5,7 @@ from support.engines import members
 from support.records import site_key
 from support.working_copies import adopted, agreed, devices, sync
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.file.id_blocks import slot_of
 from meshnode.model.scope import Scope
 

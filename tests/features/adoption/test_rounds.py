@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from support.nodes import loopback
 from support.working_copies import Killed, adopted, agreed
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.adoption.sync import base_rows, checkout
 from meshnode.features.adoption.working_copy import Step, WorkingCopy

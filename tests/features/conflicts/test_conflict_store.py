@@ -10,7 +10,7 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store, detection
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.members.transitions import apply_membership_change

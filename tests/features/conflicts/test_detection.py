@@ -9,7 +9,8 @@ from support.bundles import carry
 from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import site_key, vouch
 
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.delivery import incarnation

@@ -11,7 +11,7 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.integrity.check import check_store
 from meshnode.features.integrity.findings import Findings

@@ -5,7 +5,7 @@ from support.engines import PLAIN, Bench
 from support.working_copies import adopted, agreed, sync
 
 from meshnode import Attachment
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.blobs import garbage
 from meshnode.features.blobs.wanted import needed_blobs

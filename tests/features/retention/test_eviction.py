@@ -10,7 +10,7 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError

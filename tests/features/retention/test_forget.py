@@ -11,7 +11,7 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 from support.records import site_key
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.delivery import outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.schema.registry import TableSpec

@@ -34,7 +34,7 @@ def play(plan: Plan, script, tell=None) -> Outcome:
         mesh = RuleMesh(plan, sandbox, Path(folder), tell)
         with logged_errors(mesh):
             loop.run_until_complete(main())
-    return Outcome(plan, mesh.findings, mesh.known, mesh.happened)
+    return Outcome(plan, mesh.findings, mesh.happened)
 
 
 def run(plan: Plan, steps=workload.random_steps, tell=None) -> Outcome:

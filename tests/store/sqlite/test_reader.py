@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, StoreError, UsageError
 from meshnode.store.sqlite.reader import Reader

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Values, same_value

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.features.adoption import file_conflicts

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from meshnode.engine.apply.local_writes import LocalChange, write_captured
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_captured
 from meshnode.features.adoption.file.tables import same_value
 from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.versions import Period

@@ -12,7 +12,7 @@ import msgspec
 
 from meshnode.api.views.common import parse_table
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.schema import registry

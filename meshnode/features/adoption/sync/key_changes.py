@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.file.key_notes import KeyChange
 from meshnode.features.adoption.file.tables import differing
 from meshnode.features.adoption.sync import base_rows, store_rows

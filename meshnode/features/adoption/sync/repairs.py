@@ -17,7 +17,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from meshnode.engine.apply.local_writes import LocalChange, may_write
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import may_write
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing

@@ -9,7 +9,8 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value

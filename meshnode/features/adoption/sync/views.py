@@ -100,7 +100,8 @@ class RowView:
 
     def _lose(self, cells: Values) -> bool:
         fits = all(fits_reference(lost_name(name)) and not limits.value_problem(each) for name, each in cells.items())
-        if not (cells and fits and len(self._lost) + len(cells) < PAYLOAD_COLUMNS):
+        has_peers = len(self._workspace.context.membership.by_site) > 1
+        if not (cells and fits and has_peers and len(self._lost) + len(cells) < PAYLOAD_COLUMNS):
             return False
         self._lost.update(cells)
         return True
