@@ -62,7 +62,7 @@ def test_an_adopted_database_comes_back_whole(tmp_path, name, kind, size, vacuum
     overwrite(db, pages_of(db, name, kind)[0], bytes(size))
     done(home, "check", "--repair")
     assert [query(home, sql) for sql in CONTENT] == before
-    assert select(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") == [(152,)]
+    assert select(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") == [(153,)]  # one is an annotation
     execute(db, "INSERT INTO items VALUES ('new', '')")
     assert query(home, "SELECT k0 FROM meshnode_notes ORDER BY seq DESC LIMIT 1") == [("new",)]
 
