@@ -47,7 +47,7 @@ class RowView:
         self._shown = shown
         self._changes = changes
         self._deletes = any(each.columns is None for each in changes)
-        self._unseen = dict(self._unseen_by_delete()) if self._deletes else {}  # ranks by column
+        self._unseen = dict(self._unseen_by_delete() if self._deletes else self._cleared_unseen())  # ranks by column
         self._lost: Values = {}
 
     def add_conflict(self, column: str | None, ours: Version, theirs: Version, typed: Iterable[str] = ()) -> None:
@@ -118,6 +118,13 @@ class RowView:
     @cached_property
     def _history(self) -> list[Event]:
         return whole_rows.history(self._workspace.tx, *self._row)
+
+    def _cleared_unseen(self) -> Iterator[tuple[str, Rank]]:
+        """Yield the written cells that a delete has cleared since the file showed them. Its key was inserted again."""
+        state, renamed = self._stored.state, self._workspace.bindings[self._table.no].renamed
+        for name in state.cleared(name for each in self._changes for name in each.columns or ()):
+            if state.tombstone and self._shown.get(name) is not None and name not in renamed:
+                yield name, state.tombstone
 
     def _unseen_by_delete(self) -> Iterator[tuple[str, Rank]]:
         """Yield the cells in which a user's value has never been in the file."""
