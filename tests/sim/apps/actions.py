@@ -327,6 +327,8 @@ async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
                     value.rejected = True
             if len(report.rows) == 1 and not is_shown:  # the user named this row, and only the report shows it
                 mesh.history.replace(device.name, mesh.history.among({c.column: c.old for c in report.rows[0].changes}))
+                for value in mesh.history.among({each.column: each.new for each in report.rows[0].changes}):
+                    value.repeated = True
             if report.changed:
                 mesh.did(device, "reverts", f"{table}[{key!r}] to step {mesh.step_times_ms.index(to_ms)}")
 
