@@ -52,9 +52,9 @@ def resolve(context: Context, conflict_id: bytes, choice: Choice) -> Resolved:
     def work(tx: Tx) -> Resolved:
         conflict, wanted = chosen_cells(context, tx, conflict_id, choice)
         changes = _changes(context, tx, conflict, wanted)
+        mark_resolved(tx, conflict, choice)
         signed = settling(context, tx, conflict, changes)
         events = write_changes(context, tx, signed, changeset=True) if signed else []
-        mark_resolved(tx, conflict, choice)
         return Resolved(conflict.id, events[-1] if changes else None)
 
     return context.transact(work)
@@ -110,7 +110,7 @@ def _written_cells(context: Context, tx: Tx, conflict: Conflict, side: Side) -> 
 
 
 def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:
-    """Close a conflict, and record the choice."""
+    """Close a conflict, and record the choice. Do that first: the write may give its ID to a new conflict."""
     chosen = "another value" if isinstance(choice, dict) else f"what {short_text(choice)} wrote"
     conflict_store.resolve(tx, conflict.id, f"{chosen} was preferred here")
 

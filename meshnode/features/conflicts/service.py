@@ -186,8 +186,8 @@ def _resolve_adopted_row(conflict_id: bytes, choice: Choice, workspace: Workspac
         changes = _write_own_choice(workspace, row, choice)
     else:
         changes = resolution.write_version(workspace, row, cells)
-    event = resolution.sign_now(workspace, settling(workspace.context, workspace.tx, conflict, changes))
     mark_resolved(workspace.tx, conflict, choice)
+    event = resolution.sign_now(workspace, settling(workspace.context, workspace.tx, conflict, changes))
     return event if changes else None
 
 

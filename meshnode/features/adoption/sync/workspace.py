@@ -87,7 +87,7 @@ class Workspace:
         return self._defaults[table.no]
 
     def merge_rules(self, table: BoundTable) -> Mapping[str, MergeRule]:
-        replicated = self.context.destination(self.tx, self.context.tables.numbered(self.tx, table.no))
+        replicated = self.context.destination(self.tx, self.context.tables.entry(self.tx, table.schema, table.name))
         return replicated.merge_rules if replicated else {}
 
     def parent_table(self, reference: Reference) -> BoundTable:
