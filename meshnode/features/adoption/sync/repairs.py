@@ -15,7 +15,6 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
@@ -27,6 +26,7 @@ from meshnode.features.adoption.sync import id_clashes, key_changes, limits, mov
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
+from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.visibility import UNFIT, Verdict
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
@@ -142,9 +142,12 @@ class Repairs:
             return
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
-            self._changes[row] = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
+            changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
+            view = RowView(workspace, row, stored, base.values, changes)
             for name in differing(cells, stored.values, without_internal(cells)):
-                self._displace(row, name, cells[name], Version(stored.newest([name]), stored.values.get(name)))
+                ours = Version.local(workspace.context.site, workspace.now_ms, cells[name])
+                view.add_conflict(name, ours, Version(stored.newest([name]), stored.values.get(name)))
+            self._changes[row] = view.changes()
 
     def _restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
         """Bring back the deleted parents of a row, if this device made it refer to them."""
@@ -171,7 +174,10 @@ class Repairs:
                 self.postponed.add(row)
             else:
                 self._changes[parent_row] = changes
-                self._displace(parent_row, None, without_internal(changes[-1].columns or {}), Version(tombstone, None))
+                ours = Version.local(site, workspace.now_ms, without_internal(changes[-1].columns or {}))
+                file_conflicts.keep_value(
+                    workspace.tx, parent_row, None, ours, Version(tombstone, None), workspace.now_ms
+                )
 
     def _finish_rename(self, row: RowId) -> None:
         """Write this device's values under their columns' new names, in a row that the migration did not see."""
@@ -198,11 +204,6 @@ class Repairs:
         if not ready:
             self.postponed.add(row)
         return ready
-
-    def _displace(self, row: RowId, column: str | None, value: Any, displaced: Version) -> None:
-        workspace = self._workspace
-        ours = Version.local(workspace.context.site, workspace.now_ms, value)
-        file_conflicts.keep_value(workspace.tx, row, column, ours, displaced, workspace.now_ms)
 
 
 def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> Values | None:

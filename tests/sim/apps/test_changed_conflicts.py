@@ -1,0 +1,76 @@
+"""Histories in which a row with a conflict is deleted, inserted again or repaired."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.scenarios import act, play
+from sim.apps.schema import Schema, Table
+
+pytestmark = pytest.mark.slow
+SCHEMA = Schema([Table("text", ("t0", "t0"), has_check=True)] * 2, [("convert", "t0")])
+
+
+async def choosing_a_delete_clears_other_losers(mesh):
+    a, b = mesh.members
+    await act(mesh, a, "cut")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, w) VALUES ('k', 'v1', 1)")
+    for sql in ("INSERT INTO t0 (id) VALUES ('k')", "DELETE FROM t0", "INSERT INTO t0 (id, tag) VALUES ('k', 'v2')"):
+        await mesh.execute(b, sql)
+        await b.flush()
+    await act(mesh, a, "sync")
+    (on_row,) = (each for each in await b.node.conflicts() if each.column is None)
+    async with mesh.deciding(b):
+        await b.node.resolve_conflict(on_row.id, prefer="b")
+
+
+async def edit_of_a_row_that_was_inserted_again_unseen(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, w) VALUES ('k', 1)")
+    await act(mesh, a, "sync", "migrate")  # a's further writes wait in b's store
+    for sql in ("DELETE FROM t0", "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')"):
+        await mesh.execute(a, sql)
+        await asyncio.sleep(3)
+    await mesh.execute(b, "UPDATE t0 SET w = 2")
+    await asyncio.sleep(3)
+    assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [(None, {"w": 2})]
+
+
+async def chosen_values_make_the_restored_row_invalid(mesh):
+    a, b = mesh.members
+    await act(mesh, a, "cut")
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, lo, hi) VALUES ('k', 'v1', 1, 2)")
+    await mesh.execute(b, "INSERT INTO t0 (id, tag, lo, hi) VALUES ('k', 'v2', 1, 9)")
+    await act(mesh, a, "sync")
+    for sql in ("UPDATE t0 SET lo = 5", "DELETE FROM t0"):
+        await mesh.execute(b, sql)
+        await act(mesh, a, "sync")
+    (conflict,) = await b.node.conflicts()
+    await b.node.resolve_conflict(conflict.id, prefer="a")
+    assert [each.kind for each in await b.node.conflicts()] == ["invalid"]
+
+
+async def store_lost_after_repairing_an_invalid_row(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, lo, hi) VALUES ('k', 0, 90)")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, f"UPDATE t0 SET hi = {mesh.history.issue(20)}")
+    await mesh.execute(b, f"UPDATE t0 SET lo = {mesh.history.issue(50)}")
+    await act(mesh, b, "sync", "rebuild", "sync")
+    for device in (a, b):
+        assert [(each.kind, {each.ours.value, each.theirs.value}) for each in await device.node.conflicts()] == [
+            ("write", {20, 90})
+        ]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        choosing_a_delete_clears_other_losers,
+        edit_of_a_row_that_was_inserted_again_unseen,
+        chosen_values_make_the_restored_row_invalid,
+        store_lost_after_repairing_an_invalid_row,
+    ],
+)
+def test_the_history_passes(script):
+    assert play(script, "migrations", schema=SCHEMA).findings == []
