@@ -138,7 +138,7 @@ def test_local_rows_never_move_to_another_row_that_has_their_parents_id(seen, tm
 
 def test_local_rows_are_kept_if_the_author_does_not_mark_key_changes(tmp_path, monkeypatch):
     table = announce.FileTable
-    monkeypatch.setattr(announce, "FileTable", lambda *fields, marks_key_changes: table(*fields))
+    monkeypatch.setattr(announce, "FileTable", lambda *fields, marks_key_changes, **more: table(*fields, **more))
     monkeypatch.setattr(key_changes, "record", lambda *_, **__: None)
     a, b = tagging(tmp_path)
     a.do("DELETE FROM tag WHERE name = 2")
