@@ -145,6 +145,11 @@ def undecided(tx: Tx, table_no: int, kind: str) -> list[FileConflict]:
     return [each for each in found if each.detail.kind == kind]
 
 
+def hides_remainder(tx: Tx, row: RowId) -> bool:
+    """Return whether a file hides a row because it is only what an edit left of a deleted one."""
+    return any(each.active and each.detail.kind == _INCOMPLETE for each in of_row(tx, row))
+
+
 def repeated_by(tx: Tx, conflict: FileConflict) -> frozenset[bytes]:
     """Return the IDs of the engine's conflicts that an incomplete row's conflict stands for, values and all."""
     if conflict.detail.kind != _INCOMPLETE or not conflict.active:

@@ -351,9 +351,10 @@ def visible_side(
     state = RowState() if stored is None else stored[0]
     if column is None:
         write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
-        if state.exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):
+        exists = state.exists and not file_conflicts.hides_remainder(tx, row)
+        if exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):
             return "neither", None  # the key was inserted again
-        who = "ours" if ours.is_write is state.exists else "theirs" if theirs.is_write is state.exists else "neither"
+        who = "ours" if ours.is_write is exists else "theirs" if theirs.is_write is exists else "neither"
         return who, None
     winner = state.columns.get(column)
     if winner is None:  # a live row has null there, because an insert omits its nulls

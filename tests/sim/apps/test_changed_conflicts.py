@@ -63,6 +63,17 @@ async def store_lost_after_repairing_an_invalid_row(mesh):
         ]
 
 
+async def restored_file_has_a_row_that_is_hidden(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+    await act(mesh, a, "sync", "copy_file", "cut")
+    await mesh.execute(a, "DELETE FROM t0")
+    await mesh.execute(b, "UPDATE t0 SET a = 'v2'")
+    await mesh.execute(b, "INSERT INTO t0 (id) VALUES ('other')")
+    await act(mesh, a, "sync", "put_file_back", "sync")
+    assert {each.kind: each.value for each in await a.node.conflicts()} == {"incomplete": None, "value": None}
+
+
 @pytest.mark.parametrize(
     "script",
     [
@@ -70,6 +81,7 @@ async def store_lost_after_repairing_an_invalid_row(mesh):
         edit_of_a_row_that_was_inserted_again_unseen,
         chosen_values_make_the_restored_row_invalid,
         store_lost_after_repairing_an_invalid_row,
+        restored_file_has_a_row_that_is_hidden,
     ],
 )
 def test_the_history_passes(script):
