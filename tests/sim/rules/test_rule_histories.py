@@ -83,6 +83,8 @@ async def test_an_edit_races_one_that_the_file_has_not_shown(mesh, a, b):
 
 @history("adopted")
 async def test_a_migration_on_two_devices_counts_once(mesh, a, b):
+    await mesh.insert(a, "other", views=7)  # the change to a lone row could be an increment
+    await sync_and_part(mesh)
     for device, views in ((a, 1003), (b, 1002)):
         await mesh.sql(device, "BEGIN; UPDATE notes SET views = views * 100; PRAGMA user_version = 1; COMMIT")
         await asyncio.sleep(3)
