@@ -55,6 +55,11 @@ def announce(context: Context, tx: Tx) -> None:
         _begin(context, tx, ZERO if is_new else context.clock, tuple(sorted(waits_for)))
 
 
+def announce_from_the_start(context: Context, tx: Tx) -> None:
+    """Begin the first period in a mesh that this site joins. It covers the rows that it brings, at their old times."""
+    _begin(context, tx, ZERO, ())
+
+
 def note_old_member(context: Context, tx: Tx, site: bytes) -> None:
     """Wait for a member until it announces a period of its own."""
     tx.execute("INSERT OR IGNORE INTO meshnode_old_members VALUES (?)", (site,))

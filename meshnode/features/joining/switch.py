@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol
 
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core.ancestry_periods import announce_from_the_start
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import MembershipError
@@ -79,6 +80,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
             "this device is a reader in the other mesh and cannot add its rows: run `meshnode role DEVICE member` "
             "there and join again, or join with a new home; nothing was changed"
         )
+    announce_from_the_start(context, tx)
     resign.sign_schema(context, tx, schema)
     reporter.begin("signing", total)
     resign.sign_winners(context, tx, reporter.advance)

@@ -116,3 +116,12 @@ async def test_the_default_of_a_later_counter_counts_once(mesh):
     await tables[0].patch("n", stock=11)
     await tables[1].upsert(Note("n", 11), base=Note("n"))
     assert (await listed(mesh), await tables[2].get("n")) == ([], Note("n", 12))
+
+
+async def test_the_rows_that_a_joining_device_brings_conflict_everywhere(mesh):
+    a, *_ = mesh
+    other = await mesh.add("other", paired=False)
+    await other.add_table("notes", {"id": "TEXT"}, {"title": "TEXT", "body": "TEXT"})
+    await other.put("notes", KEY, {"title": "other"})
+    await other.join((await a.invite()).invite, merge=True)
+    assert len(await listed(mesh)) == 1
