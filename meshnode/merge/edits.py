@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from meshnode.merge.heads import Kind, RowHeads, Write
-from meshnode.model.ancestry import PREVIOUS_WRITE, Ranges
+from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE, Ranges
 from meshnode.model.event import Cell
 from meshnode.model.hlc import CLOCK_BYTES, hlc_of_rank
 
@@ -73,9 +73,12 @@ class CellHistory:
 
     def _began_alike(self, one: Ranges, other: Ranges) -> bool:
         """Return whether the last value that was set, rather than edited, is the same for both sides."""
-        roots = [each for each in self._writes.values() if not each.is_mergeable(self._column)]
+        claims = ((each, each.claim(self._column)) for each in self._writes.values())
+        roots = [each for each, claim in claims if claim is None or claim.parents in (None, (UNKNOWN_WRITE,))]
         first, second = (next((each for each in roots if each.rank in side), None) for side in (one, other))
-        return first is second or (first is not None and second is not None and first.agrees_with(second, self._column))
+        return first is second or (
+            first is not None and second is not None and first.adds_nothing_to(second, self._column)
+        )
 
 
 def latest_edits(heads: Sequence[Write], column: str) -> tuple[bytes, ...]:

@@ -74,12 +74,11 @@ class Write:
         """Return whether nothing is lost if a concurrent write is shown instead of this one."""
         if column not in self.cells:
             return True
-        if not self.is_mergeable(column):
-            return self.agrees_with(other, column)
-        included = other.included(column)
-        if all(each in included for each in self.latest_edits(column)):
+        if self.is_mergeable(column) and all(each in other.included(column) for each in self.latest_edits(column)):
             return True
-        return not other.is_mergeable(column) and self.agrees_with(other, column)  # two equal increments both count
+        edits = self.is_mergeable(column), other.is_mergeable(column)
+        may_add_up = any(edits) and isinstance(self.cells[column], int | float)  # two equal increments both count
+        return not (all(edits) or may_add_up) and self.agrees_with(other, column)
 
     def included(self, column: str | None) -> Ranges:
         """Return this write and all that it includes in a column."""

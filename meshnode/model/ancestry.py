@@ -36,6 +36,8 @@ _Clock: TypeAlias = tuple[_Unsigned, _Unsigned]
 
 PREVIOUS_WRITE: Final = bytes(CLOCK_BYTES)
 """Stands for a parent in the same transaction, which has no clock yet."""
+UNKNOWN_WRITE: Final = b"\xff" * CLOCK_BYTES
+"""The parent of a write that may or may not be an edit. It is never merged, and agrees with no other."""
 
 
 class _Group(msgspec.Struct, array_like=True):

@@ -22,7 +22,7 @@ from meshnode.merge.edits import latest_edits
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState, fold
 from meshnode.model import ancestry
-from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, Claim, Claims, Ranges, Reading, reading_of
+from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Claim, Claims, Ranges, Reading, reading_of
 from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Event, encode_key
 from meshnode.model.hlc import CLOCK_BYTES, Rank
@@ -131,7 +131,7 @@ class AncestryWriter:
             return
         is_annotation = columns is None or (not columns and bool(change.lost or view.settles))
         written = change.lost or ({} if is_annotation else written_cells(columns or {}))
-        claims = None if is_annotation or view.stale else self._over_winners(row, written)
+        claims = None if is_annotation or view.stale or view.settles else self._over_winners(row, written)
         claims = claims or self._claims(row, change, view, written)
         for column in claims if earlier.claims else ():
             if (before := earlier.claims.get(column, earlier.claims.get(None))) is not None:
@@ -181,13 +181,25 @@ class AncestryWriter:
             if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
                 seen[column] += heads.heads(column)
         claims = {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
+        for sides in self._inferred_sides(row, view):
+            claim = claims.get(KEY_ONLY) or self._claim(row, heads, KEY_ONLY, [])
+            claims[KEY_ONLY] = claim._replace(others=claim.others | sides)
         for name in row.table.merged_columns.intersection(change.columns or ()):
             if view.merges:
                 values = [each for each in seen[name] if name in each.cells]
                 claims[name] = claims[name]._replace(parents=latest_edits(values, name), is_write_back=True)
+            elif name in view.uncertain:
+                claims[name] = claims[name]._replace(parents=(UNKNOWN_WRITE,))
             elif row.state.exists and (view.edits is None or name in view.edits):
                 claims[name] = claims[name]._replace(parents=_edited(heads, name, view))
         return claims
+
+    def _inferred_sides(self, row: _Row, view: View) -> Iterator[Ranges]:
+        """Yield both sides of each settled conflict that predates ancestry. Naming them ends it at the other author."""
+        for each in filter(None, (conflict_store.get(self._tx, each) for each in view.settles)):
+            if not each.derived and each.key_bytes == row.key:
+                ours, theirs = (Ranges.up_to(side.rank, reading_of(side.rank)) for side in (each.ours, each.theirs))
+                yield ours | theirs
 
     def _heads(self, row: _Row, columns: Iterable[str], *, whole: bool) -> RowHeads:
         reader = HeadReader(self._tx, self._context.sites, row.table, self._periods)

@@ -21,6 +21,7 @@ class View(msgspec.Struct, frozen=True):
     settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
+    uncertain: Collection[str] = ()  # and those in which a migration may have done so instead
 
 
 API_VIEW: Final = View(sees_conflicts=True, edits=None)

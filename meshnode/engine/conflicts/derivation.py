@@ -141,9 +141,19 @@ class Derivation:
             clashes = heads.clashes(self._table.listed_columns)
             self._save_entry(key, state, entry, heads, clashes)
             self._update_ledger(key, clashes, new)
+            self._end_inferred(key, heads)
             self._queue_for_merging(key, heads, clashes)
         except (CorruptStateError, EnvelopeError) as error:  # must not block the events
             self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=self._entry.text)
+
+    def _end_inferred(self, key: bytes, heads: RowHeads) -> None:
+        """End the conflicts from before ancestry whose sides a resolution has named."""
+        for write in heads.heads(KEY_ONLY):
+            if write.claims and (claim := write.claims.get(KEY_ONLY)):
+                for each in conflict_store.watched(self._tx, self._table.no, key):
+                    sides = each.ours.rank, each.theirs.rank
+                    if None in map(self._periods.start, sides) and all(rank in claim.others for rank in sides):
+                        conflict_store.end(self._tx, each, *self._ending)
 
     def _queue_for_merging(self, key: bytes, heads: RowHeads, clashes: Sequence[Clash]) -> None:
         context, merged = self._context, self._table.merged_columns

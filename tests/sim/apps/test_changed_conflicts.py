@@ -86,3 +86,20 @@ async def restored_file_has_a_row_that_is_hidden(mesh):
 )
 def test_the_history_passes(script):
     assert play(script, "migrations", schema=SCHEMA).findings == []
+
+
+@pytest.mark.parametrize("prefer", ["a", "b"])
+def test_a_conflict_from_before_an_upgrade_ends_on_both_devices(prefer):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES (1)")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET w = 1")
+        await mesh.execute(b, "UPDATE t0 SET w = 2")
+        await act(mesh, a, "sync", "upgrade", "sync")
+        (conflict,) = await a.node.conflicts()
+        await b.node.resolve_conflict(conflict.id, prefer=prefer)
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == []
+
+    assert play(script, "upgrade").findings == []

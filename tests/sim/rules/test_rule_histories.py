@@ -233,3 +233,36 @@ async def test_the_default_of_an_added_column_counts_once(mesh, a, b):
     await on_both(f"UPDATE {TABLE} SET stock = stock + 1")
     with b.connect() as db:
         assert db.execute(f"SELECT stock FROM {TABLE}").fetchall() == [(12,)]
+
+
+async def lists_equal_sums(mesh, device):
+    await asyncio.sleep(3)
+    await sync_and_part(mesh)
+    assert [(each.ours.value, each.theirs.value) for each in await device.node.conflicts()] == [(11, 11)]
+
+
+@history("adopted")
+async def test_equal_increments_that_came_with_a_migration_are_a_conflict(mesh, a, b):
+    for device in (a, b):
+        await mesh.sql(device, "BEGIN; PRAGMA user_version = 1; UPDATE notes SET views = views + 1; COMMIT")
+    await lists_equal_sums(mesh, a)
+
+
+@history("adopted")
+async def test_so_is_one_that_equals_an_increment_which_waited_for_the_migration(mesh, a, b):
+    await mesh.connect([a, b])
+    for device in (a, b):
+        await mesh.sql(device, "BEGIN; PRAGMA user_version = 1; UPDATE notes SET views = views + 1; COMMIT")
+        await asyncio.sleep(5)
+    await lists_equal_sums(mesh, b)
+
+
+@history("adopted")
+async def test_an_equal_increment_of_a_released_file_is_a_conflict(mesh, a, b):
+    await mesh.connect([a, b])
+    await b.node.release_file()
+    for device in (a, b):
+        await asyncio.sleep(3)
+        await mesh.sql(device, "UPDATE notes SET views = views + 1")
+    await b.adopt()
+    await lists_equal_sums(mesh, b)

@@ -18,6 +18,7 @@ from meshnode.features.adoption.sync.views import RowView
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Side, Status
 from meshnode.model.hlc import Rank
+from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import event_log
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
@@ -69,6 +70,8 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     provenance, sides = workspace.provenance(table), (conflict.ours, conflict.theirs)
     if not any(provenance.came_with_migration(each.rank) for each in sides):
         return []
+    if workspace.merge_rules(table).get(column or "") is MergeRule.SUM:
+        return []  # two devices with one result may each have added to it
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None:
         return []

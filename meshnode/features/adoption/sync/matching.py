@@ -18,9 +18,10 @@ from msgspec.structs import replace
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.features.adoption import questions
+from meshnode.features.adoption import file_conflicts, questions
 from meshnode.features.adoption.file.app_file import FileRow, Note
 from meshnode.features.adoption.file.tables import Unique, Values, differing, same_value
+from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import base_rows, limits, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
@@ -31,6 +32,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
 from meshnode.model.hlc import Rank
+from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import event_log, gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
@@ -179,6 +181,7 @@ class Matcher:
         if note is not None and stored is not None:
             gained = self._set_aside_fillers(workspace, own, stored, unsigned)
             changed = [name for name in differing(own, stored.values, table.app.columns) if name not in gained]
+            self._keep_equal_sums(workspace, row, stored, changed, note)
             if not stored.whole:
                 # An insert from before the store's delete may be the very row that was deleted.
                 if note.inserted_ms and max(note.inserted_ms, note.deleted_ms or 0) > written_ms(stored.latest):
@@ -190,6 +193,22 @@ class Matcher:
                 self._doubts[row[1]] = _Doubt(changed, note.written_ms)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
+
+    def _keep_equal_sums(
+        self, workspace: Workspace, row: RowId, stored: StoreRow, changed: list[str], note: Note
+    ) -> None:
+        """List a sum that equals a write which the file may not have shown. Both devices may have added as much."""
+        site, rules = workspace.context.site, workspace.merge_rules(self._table)
+        for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in changed):
+            rank, value = stored.newest([name]), stored.values.get(name)
+            if (
+                value
+                and self._synced_ms
+                and rank[SITE_OF_RANK] != site
+                and not self._has_shown(workspace, row[1], rank)
+            ):
+                ours = Version.local(site, note.written_ms, value)
+                file_conflicts.keep_value(workspace.tx, row, name, ours, Version(rank, value), workspace.now_ms)
 
     def _set_aside_fillers(self, workspace: Workspace, own: Values, stored: StoreRow, unsigned: Unsigned) -> list[str]:
         """Return the mesh's cells in columns that the file got while it was released, and so has never shown."""

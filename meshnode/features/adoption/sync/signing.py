@@ -117,7 +117,8 @@ def _settle(
         view = RowView(workspace, row, stored, base.values, outcome.changes)
         for column, ours, theirs in outcome.losers.conflicts:
             view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, base.unsigned.written)
-        outcome.changes = view.changes(base.unsigned.written if base.unsigned.action is Action.UPDATE else ())
+        edited = base.unsigned.written if base.unsigned.action is Action.UPDATE else ()
+        outcome.changes = view.changes(edited, outcome.uncertain)
     if base is not None and outcome.base is None:
         file_conflicts.keep_deleted_row(tx, row, base.values)
     if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
@@ -133,6 +134,7 @@ class _Outcome:
     base: BaseRow | None
     changes: list[LocalChange] = field(default_factory=list)
     losers: Losers = field(default_factory=Losers)
+    uncertain: list[str] = field(default_factory=list)  # sums that a migration or a user has changed
     lacks_content: bool = False  # some of the change is decided once a large value has arrived
     is_current: bool = False  # the changes leave nothing to check out, unless the row has rivals
 
@@ -251,6 +253,12 @@ class _RowSigner:
         explicit = {*unsigned.written, *self._table.checks.defaults} - stored.values.keys()
         to_merge = self._edits_to_merge(unsigned, stored)
         changed = {*differing(own, stored.values, carried), *explicit, *to_merge}
+        for name in self._uncertain_sums(unsigned, stored):
+            if name in stored.values and not same_value(stored.values[name], self._base.values.get(name)):
+                self._contest(stored).record(name, own.get(name), stored.state.columns[name])  # even if they are equal
+                changed.discard(name)
+            else:
+                self._outcome.uncertain.append(name)
         for name in filter(changed.difference(postponed).__contains__, carried):
             value, rank = own.get(name), stored.state.columns.get(name)
             unproven = name in unsigned.unproven
@@ -274,6 +282,20 @@ class _RowSigner:
             if wins:
                 payload[name] = value
         return payload, [name for name in carried if name not in defaults and name not in postponed]
+
+    def _uncertain_sums(self, unsigned: Unsigned, stored: StoreRow) -> Iterator[str]:
+        """Yield the sums that came with a migration, but may hold an increment. Equal results then prove nothing."""
+        workspace, binding = self._workspace, self._workspace.bindings[self._table.no]
+        rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
+        for name in (each for each in unsigned.unproven if rules.get(each) is MergeRule.SUM):
+            if name in self._base.values:
+                is_uncertain = workspace.version is None or workspace.version.id not in binding.swept_by.get(name, ())
+            else:  # a new or renamed column, whose value here happens to equal another device's later edit
+                rank = stored.state.columns.get(name)
+                is_edit = rank is not None and not workspace.provenance(self._table).came_with_migration(rank)
+                is_uncertain = is_edit and same_value(stored.values[name], self._base.own.get(name))
+            if is_uncertain and name not in unsigned.postponed:
+                yield name
 
     def _edits_to_merge(self, unsigned: Unsigned, stored: StoreRow) -> list[str]:
         """Return the edited columns whose rule will merge in a value that the file has not shown."""

@@ -57,11 +57,11 @@ class RowView:
         if not self._share(column, ours.value, theirs.rank, set(typed)):
             file_conflicts.keep_value(self._workspace.tx, self._row, column, ours, theirs, self._workspace.now_ms)
 
-    def changes(self, edited: Collection[str] = ()) -> list[LocalChange]:
-        """Return the changes to sign. `edited` has the columns in which a user changed what the file showed."""
+    def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
+        """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
         changes = list(self._changes)
-        if self._unseen or (edited and self._workspace.merge_rules(self._table)):
-            view = replace(self._view(self._unseen), edits=edited)
+        if self._unseen or uncertain or (edited and self._workspace.merge_rules(self._table)):
+            view = replace(self._view(self._unseen), edits=edited, uncertain=uncertain)
             key = self._table.change(self._stored.values, None).key
             changes = [replace(each, view=view) if each.key == key else each for each in changes]
             changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
