@@ -25,11 +25,10 @@ from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.signing import create_row
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.store.log import event_log
-from meshnode.store.tables import pending_rows, whole_rows
+from meshnode.store.tables import pending_rows
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -132,11 +131,8 @@ def _make_valid(
         return [table.change(base.values, repairs.valid_cells(table, base, stored.values))]
     if not prefer_first:
         return [table.change(base.values, None)]
-    events = whole_rows.history(workspace.tx, table.no, row[1])
-    for end in range(len(events), 0, -1):
-        earlier = whole_rows.undeleted(events[:end])
-        if LargeValue not in map(type, earlier.values()) and not table.checks.problem({**base.own, **earlier}):
-            return write_version(workspace, row, earlier)
+    if (earlier := repairs.last_valid_version(workspace, row, base)) is not None:
+        return write_version(workspace, row, earlier)
     raise UsageError(f"the row has no valid version ({base.problem}): correct it with `meshnode put`")
 
 

@@ -69,7 +69,7 @@ class Repairs:
                 base = verdict.base
                 if base.hidden is Hidden.ORPHAN:
                     self._restore_parents(row, base, verdict.missing)
-                if base.problem and base.hidden is not Hidden.INVALID:
+                if base.problem:
                     self._make_valid(row, base)
                 self._finish_rename(row)
             changes, self._changes, self._unexamined = self._changes, {}, []
@@ -140,6 +140,11 @@ class Repairs:
         stored = store_rows.load(workspace.tx, table, row[1])
         if stored is None or row in self._repaired or not table.checks.problem({**stored.values, **base.kept}):
             return
+        if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
+            authors = {stored.newest([name])[SITE_OF_RANK] for name in table.app.checked}
+            if len(authors) < 2 or (earlier := last_valid_version(workspace, row, base)) is None:
+                return
+            base = BaseRow({**base.own, **earlier})
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
@@ -215,6 +220,16 @@ def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> 
     new_key = key_changes.trace(workspace, table, key)
     new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
     return new.values if new is not None and new.whole else None
+
+
+def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Values | None:
+    """Return the latest logged cells that make an invalid row valid, or None."""
+    events, checks = whole_rows.history(workspace.tx, *row), workspace.tables[row[0]].checks
+    for end in range(len(events), 0, -1):
+        earlier = whole_rows.undeleted(events[:end])
+        if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.own, **earlier}):
+            return earlier
+    return None
 
 
 def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
