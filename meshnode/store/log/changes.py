@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from meshnode.codec import cbor
 from meshnode.limits import CHANGES_KEPT
 from meshnode.model.blobs import from_extension, to_extension
-from meshnode.model.event import Event, split_event_untrusted
+from meshnode.model.event import ANCESTRY_CELL, Event, split_event_untrusted
 from meshnode.store.sqlite import bulk, stored_events
 from meshnode.store.sqlite.database import Tx
 
@@ -140,4 +140,5 @@ def _completed(data: bytes, stored: object, prefix: object) -> RowChange | None:
     envelope = split_event_untrusted(event)
     fields = cbor.load_untrusted(envelope.payload)  # validated before it was logged, and unchanged since
     values, physical, logical = fields["payload"] or {}, fields["hlc_physical_ms"], fields["hlc_logical"]
+    values.pop(ANCESTRY_CELL, None)
     return replace(_decode(data), values=values, site=envelope.kid, physical=physical, logical=logical)

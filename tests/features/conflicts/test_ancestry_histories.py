@@ -166,3 +166,11 @@ def test_a_lost_value_is_listed_once_the_table_has_its_column(devices):
     b.sql("ALTER TABLE t ADD d")
     b.take([])
     assert a.losers() == b.losers() == {2}
+
+
+def test_the_change_feed_has_no_ancestry(devices):
+    a, b, *_ = devices
+    b.take(a.write({"a": 1}))
+    b.write({"a": 2})
+    b.write(None)
+    assert [each.change.values for each in b.changes()] == [{"a": 1}, {"a": 2}, {}]
