@@ -182,6 +182,7 @@ class MemoryNode:
         *,
         own_numbers: bool = False,
         table_class: str | None = None,
+        renamed: Mapping[str, str] | None = None,
         merge: Mapping[str, str] | None = None,
     ) -> TableView:
         view = TableView(
