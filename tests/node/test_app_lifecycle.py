@@ -83,7 +83,11 @@ def test_nothing_is_lost_in_the_life_of_an_app() -> None:
         desk = mesh.restart(desk)
         edit_offline(mesh, desk, lap)
         launch(mesh.restart(lap), NoteV2)
-        launch(mesh.add("tablet"), NoteV2)
+        launch(tablet := mesh.add("tablet"), NoteV2)
+        mesh.wait_synced()
+        (acknowledged,) = tablet.conflicts()  # an acknowledgement holds only on its own device
+        assert (acknowledged.ours.value, acknowledged.theirs.value) == ("older", "newer")
+        tablet.resolve_conflict(acknowledged.id, prefer="desk")
         mesh.wait_synced()
         for node in mesh:
             notes = node.table("notes", NoteV2)

@@ -238,7 +238,7 @@ async def test_hidden_rows_are_listed_and_resolved_like_other_conflicts(tmp_path
             assert (await b.status()).conflicts.certain == 1
             assert (await b.resolve_conflict(hidden.id[:8], prefer="b")).status == "resolved"
             assert (await synced("SELECT v FROM t"), await b.conflicts()) == ([("of b",)], [])
-            await a.acknowledge_conflict((await a.conflicts())[0].id)
+            assert await a.conflicts() == []
             await apart("UPDATE t SET v = 'edited'", "DELETE FROM t")
             assert await synced("SELECT v FROM t") == [("of a",)]
             (lost,) = await a.conflicts()

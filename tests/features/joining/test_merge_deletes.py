@@ -36,7 +36,8 @@ async def delete_against_edit(editor: Node, deleter: Node, *, evicted: bool = Fa
     await editor.set_online(False)
     if evicted:
         await asyncio.sleep(0.003)
-        await editor.evict(TABLE, before_ms=wall_ms(), everything=True)
+        for node in (editor, deleter):  # otherwise the editor would fetch them
+            await node.evict(TABLE, before_ms=wall_ms(), everything=True)
     await table.patch("deleted_last", title="Oat milk")
     await asyncio.sleep(0.003)
     await deleter.table(TABLE, Note).delete_where({})
