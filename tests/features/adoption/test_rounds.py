@@ -87,7 +87,7 @@ def test_a_shared_connection_notices_a_restored_file(restore, tmp_path):
     assert capture_and_keep_open(a) == Step()
     restore(backup, a.path)
     a.do("INSERT INTO u VALUES ('2', 'after')")  # the file's change counter is now as the connection last saw it
-    assert capture_and_keep_open(a) == Step(more=restore is shutil.copyfile)  # a new inode is noticed before opening
+    assert capture_and_keep_open(a).more
     assert agreed([a, b], ROWS + " ORDER BY a") == [("after",), ("before",)]
 
 
