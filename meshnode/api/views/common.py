@@ -276,7 +276,7 @@ class Status(View, frozen=True, kw_only=True):
     summary: str = ""  # the state as a sentence, with the most urgent problem
     sync_folder: str = ""  # the setting, if the node is running
     folder_problem: str = ""  # why that folder cannot be used
-    folder_unread: list[str] = []  # sites whose latest file there is incomplete or not imported yet
+    folder_unread: list[str] = []  # sites whose latest file in the sync folder is incomplete or not imported yet
     hidden_rows: int = 0  # those of the rows that an adopted file does not show
 
     @property

@@ -124,7 +124,7 @@ class FolderSync:
             with self._collect_errors():
                 if self._is_active(site):
                     await exchange.send(stopping=stopping)
-                elif not self._is_retired(site):  # then this device is
+                elif not self._is_retired(site):  # so it is this device that is retired
                     await write_retirement(self._runtime, exchange.outbox)
                 elif exchange.outbox.files:
                     await in_thread(partial(exchange.outbox.remove, *exchange.outbox.files))

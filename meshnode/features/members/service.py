@@ -75,7 +75,7 @@ class MemberService:
             await ChangeNotifier.wait(changed, min(remaining, WAIT_POLL_S))
 
     async def _require_received(self) -> None:
-        """Require that some member has this device's changes, because a retired device cannot use the sync folder."""
+        """Require that some member has this device's changes, which it cannot send once it is retired."""
         await self._runtime.files.flush()
         others = [peer for peer in await self._replication.peers() if not peer.retired]
         if others and all(peer.behind or peer.blobs_behind for peer in others):
