@@ -36,7 +36,7 @@ logger = logging.getLogger("meshnode.network")
 class DirectorySession(Protocol):
     """The part of a session driver that the directory uses."""
 
-    def iroh_records(self, frame: IrohRecords) -> None: ...
+    def send_iroh_records(self, frame: IrohRecords) -> None: ...
 
 
 class _Peer(msgspec.Struct):
@@ -185,7 +185,7 @@ class IrohDirectory:
         news = [record for site, record in self._records.items() if record.issued > has.get(site, -1)]
         has.update((record.site, record.issued) for record in news)
         for start in range(0, len(news), IROH_RECORDS):
-            session.iroh_records(IrohRecords(tuple(record.data for record in news[start : start + IROH_RECORDS])))
+            session.send_iroh_records(IrohRecords(tuple(record.data for record in news[start : start + IROH_RECORDS])))
 
 
 def _save(changes: dict[bytes, bytes | None], _context: Context, tx: Tx) -> None:

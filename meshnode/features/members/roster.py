@@ -53,7 +53,7 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
 def _view(
     mesh: MeshSnapshot, member: Member, seniority: int | None, retirement: Record | None, stored_addresses: list[str]
 ) -> MemberView:
-    row, state = mesh.rows.get(member.site), mesh.heard.get(member.site, PeerState())
+    row, state = mesh.rows.get(member.site), mesh.peer_states.get(member.site, PeerState())
     acknowledged, unacknowledged = ((), ()) if retirement is None else acknowledgements(mesh, retirement)
     return MemberView(
         site=site_text(member.site),

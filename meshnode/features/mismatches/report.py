@@ -65,7 +65,7 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
 
 def _negotiated(mesh: MeshSnapshot, site: bytes) -> bool:
     """Return whether the member would publish its tables if it had any."""
-    offered = mesh.heard.get(site, PeerState()).offered
+    offered = mesh.peer_states.get(site, PeerState()).offered
     return offered is not None and FEATURE_SCHEMA in offered.features
 
 
@@ -88,7 +88,7 @@ def _with_member(
     mesh: MeshSnapshot, site: bytes, all_ours: Tables, all_theirs: Tables, schemas: Callable[[], MeshSchema]
 ) -> Iterator[MismatchView]:
     """Yield the mismatches with one member, in the tables that the two devices are meant to sync."""
-    in_scope = offered_to(mesh.tx, site, mesh.heard.get(site, PeerState())).scope.contains
+    in_scope = offered_to(mesh.tx, site, mesh.peer_states.get(site, PeerState())).scope.contains
 
     def is_exchanged(each: TableDefinition) -> bool:
         table = each.schema, each.table

@@ -33,7 +33,7 @@ _SMALLEST_RELAYING_MESH: Final = 3
 
 
 class _Peer(msgspec.Struct):
-    has: dict[bytes, ReportVersion] = {}  # the report versions that it has, for the members that it knows
+    versions: dict[bytes, ReportVersion] = {}  # the report versions that it has, for the members that it knows
     announced: set[bytes] = set()  # members that we have named to it
 
 
@@ -66,12 +66,12 @@ class Gossip:
         if state is None:
             return
         for site, version in frame.have.items():
-            state.has[site] = max(version, state.has.get(site, NO_VERSION))
-        if len(state.has) > REPORT_SITES:
+            state.versions[site] = max(version, state.versions.get(site, NO_VERSION))
+        if len(state.versions) > REPORT_SITES:
             raise ProtocolError(f"progress of more than {REPORT_SITES} members", CloseCode.LIMIT)
         for data in frame.reports:
             site = cose.kid_at(data, CONTENT_TYPE)
-            if site not in state.announced:
+            if site not in state.announced:  # a peer may only send the reports of members that we named to it
                 continue
             self._queued_bytes[peer] += len(data)
             if self._queued_bytes[peer] > REPORT_QUEUE_BYTES:
@@ -88,14 +88,16 @@ class Gossip:
         # A peer has returned one of our own reports, as after a restore, so ours must be checked again.
         if any(arrival.site == self._site for arrival in arrivals):
             self._refreshed_at = None
-        useful = self._site in members and len(members) >= _SMALLEST_RELAYING_MESH
+        can_be_relayed = self._site in members and len(members) >= _SMALLEST_RELAYING_MESH
         # While every member is connected, acks already carry the news.
-        needed = final or self._refreshed_at is None or bool(members - self._peers.keys() - {self._site})
+        is_member_offline = bool(members - self._peers.keys() - {self._site})
+        is_needed = final or self._refreshed_at is None or is_member_offline
         changed = bool(arrivals) or commits != self._refreshed_at
-        self.deferred = useful and publishing and needed and changed and bool(self._peers)
+        self.deferred = can_be_relayed and publishing and is_needed and changed and bool(self._peers)
         has_token = self._bucket_full_ms - monotonic_ms <= (REPORT_BURST - 1) * REPORT_INTERVAL_MS
         refresh = self.deferred and (final or has_token)
-        return ReportJob(arrivals, refresh) if arrivals or refresh or (useful and members != self._members) else None
+        members_changed = can_be_relayed and members != self._members
+        return ReportJob(arrivals, refresh) if arrivals or refresh or members_changed else None
 
     def finished(self, result: ReportResult, monotonic_ms: int) -> None:
         """Update the exchange with the result of a committed job."""
@@ -115,16 +117,17 @@ class Gossip:
         state = self._peers.get(peer)
         if state is None:
             return None
-        new = sorted(self._members - state.announced)[: REPORT_SITES - len(state.announced)]
-        state.announced.update(new)
-        have = {site: self._version(site) for site in new}
+        unannounced = sorted(self._members - state.announced)[: REPORT_SITES - len(state.announced)]
+        state.announced.update(unannounced)
+        have = {site: self._stored_version(site) for site in unannounced}
         reports, room = [], REPORT_BYTES
         for site, report in self._reports.items():
-            wanted = site in state.announced and report.version > state.has.get(site, report.version)
+            peer_version = state.versions.get(site)  # None if the peer does not know this member yet
+            wanted = site in state.announced and peer_version is not None and report.version > peer_version
             # The peer's link alone is not enough: a report from before a restore must find its way back to its signer.
             redundant = site in linked and site in self._peers
             if wanted and not redundant and len(report.data) <= room:
-                have[site] = state.has[site] = report.version
+                have[site] = state.versions[site] = report.version
                 reports.append(report.data)
                 room -= len(report.data)
         return Progress(have=have, reports=tuple(reports)) if have else None
@@ -134,8 +137,9 @@ class Gossip:
         return [
             site
             for site, report in self._reports.items()
-            if report.version == max((peer.has.get(site, NO_VERSION) for peer in self._peers.values()), default=None)
+            if report.version
+            == max((peer.versions.get(site, NO_VERSION) for peer in self._peers.values()), default=None)
         ]
 
-    def _version(self, site: bytes) -> ReportVersion:
+    def _stored_version(self, site: bytes) -> ReportVersion:
         return self._reports[site].version if site in self._reports else NO_VERSION

@@ -39,11 +39,17 @@ class Holdings(msgspec.Struct, frozen=True):
     thinned: bool  # events may be missing on purpose, as after compaction
 
     def table(self, tag: bytes) -> KnownTable:
-        """Resolve a tag. For an unknown table, `*` stands for each name that the scope does not mention."""
+        """Look up a table by its tag.
+
+        A table that this node has never seen can still be checked against its scope: the scope's names are hashed to
+        find a match, and `*` stands in for any other name.
+        """
         if tag in self.tables:
             return self.tables[tag]
         names = {name_tag(self.mesh_id, name): name for part in self.scope.names() for name in part}
-        return KnownTable((names.get(tag[:NAME_TAG_BYTES], WILDCARD), names.get(tag[NAME_TAG_BYTES:], WILDCARD)), inf)
+        schema = names.get(tag[:NAME_TAG_BYTES], WILDCARD)
+        name = names.get(tag[NAME_TAG_BYTES:], WILDCARD)
+        return KnownTable((schema, name), days=inf)
 
 
 def read_holdings(tx: Tx) -> Holdings:
@@ -56,8 +62,8 @@ def read_holdings(tx: Tx) -> Holdings:
         tables[tag] = KnownTable((schema, name), days)
         if days:
             tags[number] = tag
-    counting = tx.execute("SELECT record_id FROM meshnode_records WHERE counts = 1 ORDER BY position DESC")
-    records = tuple(record_id[:ID_BYTES] for (record_id,) in counting)
+    valid_records = tx.execute("SELECT record_id FROM meshnode_records WHERE counts = 1 ORDER BY position DESC")
+    records = tuple(record_id[:ID_BYTES] for (record_id,) in valid_records)
     return Holdings(mesh_id, policy.scope, tables, _groups(tx, tags), records, _is_thinned(tx))
 
 
@@ -68,7 +74,8 @@ def _groups(tx: Tx, tags: dict[int, bytes]) -> dict[tuple[bytes, bytes], GroupPr
     sums, marks = log_checksums.by_group(tx), _received_watermarks(tx)
     groups = {}
     for key in sorted(sums.keys() | marks.keys()):
-        site, tag = sites.get(key[0]), tags.get(key[1])
+        site_no, table_no = key
+        site, tag = sites.get(site_no), tags.get(table_no)
         if site is not None and tag is not None:
             events, checksum, newest = sums.get(key, (0, 0, ZERO))
             groups[site, tag] = GroupProgress(site, tag, events, checksum, newest, marks.get(key, ZERO), key in held)
@@ -82,13 +89,13 @@ def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
     (`is_open`), only the applied watermark is certain.
     """
     groups = watermarks.read_all(tx)
+    # Rejected events of untracked tables could belong to any of their author's groups.
     over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNTRACKED and group.is_open}
-    return {
-        (group.site_no, group.table_no): group.applied
-        if group.is_open or group.site_no in over_quota
-        else group.reached
-        for group in groups
-    }
+    received = {}
+    for group in groups:
+        awaits_resend = group.is_open or group.site_no in over_quota
+        received[group.site_no, group.table_no] = group.applied if awaits_resend else group.reached
+    return received
 
 
 def _is_thinned(tx: Tx) -> bool:

@@ -72,12 +72,13 @@ def count_after(tx: Tx, site: bytes, table: tuple[str, str], hlc: Hlc) -> int:
         " (SELECT no FROM meshnode_tables WHERE schema = ? AND name = ?)",
         (site, *table),
     ).fetchone()
-    read, count, last = tx.execute(
+    scanned, count, last_position = tx.execute(
         "SELECT count(*), total(table_no = ?), max(position) FROM (SELECT table_no, position FROM meshnode_log"
         " WHERE site_no = ? AND (physical, logical) > (?, ?) ORDER BY physical, logical LIMIT ?)",
         (table_no, site_no, *map(to_sql, hlc), 1 << CHUNK_BITS),
     ).fetchone()
-    rest = parts_after(tx, last, site_no, of_author=True) if read == 1 << CHUNK_BITS else []
+    hit_limit = scanned == 1 << CHUNK_BITS
+    rest = parts_after(tx, last_position, site_no, of_author=True) if hit_limit else []
     return int(count) + sum(part.events for part in rest if part.table_no == table_no)
 
 

@@ -40,7 +40,7 @@ class PeerSession(Protocol):
     @property
     def peer(self) -> bytes: ...
 
-    def progress(self, frame: Progress) -> None: ...
+    def send_progress(self, frame: Progress) -> None: ...
 
 
 class ReportExchange:
@@ -80,23 +80,23 @@ class ReportExchange:
         while True:
             changed = self._storage.changed.listen()
             postponed = self._postpone_signing()
-            if not await self._store(postponed=postponed):
+            if not await self._run_job(postponed=postponed):
                 await asyncio.sleep(RETRY_S)
                 continue
-            busy = self._send_all()
+            has_more = self._send_all()
             await asyncio.sleep(ROUND_PAUSE_S)
-            if not (busy or postponed or self.gossip.deferred):
+            if not (has_more or postponed or self.gossip.deferred):
                 await changed.wait()
 
     async def flush(self) -> None:
         """Store the queued reports and give peers a final one before the node goes offline."""
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_S):
-                await self._store(final=True)
-                busy = self._send_all()
-                while busy:
+                await self._run_job(final=True)
+                has_more = self._send_all()
+                while has_more:
                     await asyncio.sleep(_FLUSH_POLL_S)
-                    busy = self._send_all() or any(driver.link.control_backlog for driver in self._drivers.values())
+                    has_more = self._send_all() or any(driver.link.control_backlog for driver in self._drivers.values())
 
     def _postpone_signing(self) -> bool:
         """Return whether this round signs no report. During a bulk transfer, one is outdated before it is relayed."""
@@ -105,7 +105,7 @@ class ReportExchange:
         self._postponed_rounds = self._postponed_rounds + 1 if postpone else 0
         return postpone
 
-    async def _store(self, *, final: bool = False, postponed: bool = False) -> bool:
+    async def _run_job(self, *, final: bool = False, postponed: bool = False) -> bool:
         """Run the job that is due, if any. Return False if it failed."""
         async with self._storing:
             context = self._storage.engine.context
@@ -125,8 +125,8 @@ class ReportExchange:
 
     def _send_all(self) -> bool:
         """Send each peer a frame, and return whether there may be more to send."""
-        busy = [self._send(driver) for driver in list(self._drivers.values())]
-        return any(busy)
+        has_more = [self._send(driver) for driver in list(self._drivers.values())]
+        return any(has_more)
 
     def _send(self, driver: PeerSession) -> bool:
         """Send a peer at most one frame. Return whether there may be more to send."""
@@ -134,7 +134,7 @@ class ReportExchange:
             return True
         frame = self.gossip.frame_for(driver.peer, driver.session.peer_links or ())
         if frame is not None:
-            driver.progress(frame)
+            driver.send_progress(frame)
         return frame is not None
 
 

@@ -66,8 +66,11 @@ def _verify_untrusted(context: Context, tx: Tx, arrival: Arrival) -> SignedRepor
 
 def _sign_if_changed(context: Context, tx: Tx, latest: Mapping[bytes, SignedReport]) -> SignedReport | None:
     """Sign a new report of this node, or return None if the last one is still true or the node cannot sign."""
-    seen = {group.table for site, each in latest.items() if site != context.site for group in each.content.groups}
-    content, previous = _own_report(tx, seen), latest.get(context.site)
+    their_tables = {
+        group.table for site, each in latest.items() if site != context.site for group in each.content.groups
+    }
+    content = _own_report(tx, their_tables)
+    previous = latest.get(context.site)
     if context.key is None or (previous is not None and previous.content == content):
         return None
     # The counter orders reports. The wall clock only helps a restored member outrank reports it has not seen again.

@@ -29,7 +29,7 @@ class ReportedLag(msgspec.Struct, frozen=True):
 
     behind: int  # events and records that the report does not confirm
     ahead: int  # groups and records in which the member has more
-    told: Mapping[GroupName, PeerWatermark]  # its applied watermarks
+    watermarks: Mapping[GroupName, PeerWatermark]  # its applied watermarks
     tables: frozenset[tuple[str, str]]  # those that it replicates in full
 
 
@@ -57,37 +57,40 @@ class ReportReader:
     def lag(self, stored: StoredReport) -> ReportedLag:
         """Compare a report with this node, within the scope and policy of both."""
         report, here = stored.signed.content, self._holdings
-        scope = Scope(report.scope)
-        groups = {(group.site, group.table): group for group in report.groups}
-        behind, ahead = len(set(here.records) - set(report.records)), len(set(report.records) - set(here.records))
-        told, tables = {}, set()
-        for key in here.groups.keys() | groups.keys():
-            (site, tag), empty = key, GroupProgress(*key)
+        their_scope = Scope(report.scope)
+        their_groups = {(group.site, group.table): group for group in report.groups}
+        behind = len(set(here.records) - set(report.records))
+        ahead = len(set(report.records) - set(here.records))
+        watermarks, full_tables = {}, set()
+        for key in here.groups.keys() | their_groups.keys():
+            site, tag = key
+            empty = GroupProgress(site, tag)
             ours = here.groups.get(key, empty)
-            theirs = groups.get(key, empty)
+            theirs = their_groups.get(key, empty)
             table = here.table(tag).name
-            days = self._days(report, tag)
-            if not days or self._membership.key_of(site) is None:
+            days = self._shared_days(report, tag)
+            if not days or self._membership.key_of(site) is None:  # not replicated, or by an unknown author
                 continue
-            missing = self._missing(ours, theirs, days) if scope.contains(*table) else 0
+            missing = self._count_unconfirmed(ours, theirs, days) if their_scope.contains(*table) else 0
             has_more = here.scope.contains(*table) and self._has_more(ours, theirs, days)
-            behind, ahead = behind + missing, ahead + has_more
-            if days == inf and tag in here.tables and scope.contains(*table):
-                tables.add(table)
+            behind += missing
+            ahead += has_more
+            if days == inf and tag in here.tables and their_scope.contains(*table):
+                full_tables.add(table)
                 # Watermarks trail the events, so equal content counts as an equal watermark.
                 mark = self._watermark(theirs) if missing or has_more else self._applied.get((site, *table), ZERO)
                 if mark > ZERO and not theirs.held:
-                    told[site, *table] = PeerWatermark(mark, stored.received_ms)
-        return ReportedLag(behind, ahead, told, frozenset(tables))
+                    watermarks[site, *table] = PeerWatermark(mark, stored.received_ms)
+        return ReportedLag(behind, ahead, watermarks, frozenset(full_tables))
 
-    def _missing(self, ours: GroupProgress, theirs: GroupProgress, days: float) -> int:
+    def _count_unconfirmed(self, ours: GroupProgress, theirs: GroupProgress, days: float) -> int:
         """Count our events that the member may lack: 0 only if its report confirms them all."""
         if not ours.events or (ours.events, ours.checksum) == (theirs.events, theirs.checksum):
             return 0
         if days != inf:  # tables with a replay budget have neither equal logs nor watermarks
-            confirmed = max(theirs.newest, self._oldest(days))
+            confirmed = max(theirs.newest, self._window_start(days))
         elif self._logs_converge and theirs.events <= ours.events:
-            return max(ours.events - theirs.events, 1)
+            return max(ours.events - theirs.events, 1)  # the checksums differ, so it lacks at least one
         else:
             confirmed = self._watermark(theirs)
         if ours.newest <= confirmed:
@@ -98,12 +101,12 @@ class ReportReader:
         """Return whether the member has events that we lack. Counts tell only if no device drops events."""
         if days == inf and self._logs_converge and theirs.events > ours.events:
             return True
-        return theirs.newest > max(ours.newest, ours.watermark, self._oldest(days))
+        return theirs.newest > max(ours.newest, ours.watermark, self._window_start(days))
 
-    def _days(self, report: Report, tag: bytes) -> float:
+    def _shared_days(self, report: Report, tag: bytes) -> float:
         return min(self._holdings.table(tag).days, report.days.get(tag, inf))
 
-    def _oldest(self, days: float) -> Hlc:
+    def _window_start(self, days: float) -> Hlc:
         return Hlc(int(max(self._now_ms - days * DAY_MS, 0)), 0)
 
     def _watermark(self, group: GroupProgress) -> Hlc:

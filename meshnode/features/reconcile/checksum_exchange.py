@@ -60,7 +60,7 @@ class _Peer(msgspec.Struct):
 
     round: asyncio.Task[RowComparison] | None = None
     awaited: dict[bytes, asyncio.Future[ChecksumsResponse | None]] = {}
-    latest: dict[_Name, ChecksumDifference] = {}  # found in the last round
+    differences: dict[_Name, ChecksumDifference] = {}  # found in the last round
     steps: dict[_Name, tuple[ChecksumDifference, _Step]] = {}  # for those found twice
     request: ChecksumsRequest | None = None  # the peer's latest request that is not being answered yet
     is_answering: bool = False
@@ -86,7 +86,7 @@ class ChecksumExchange:
         if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes
             await asyncio.wait([peer.round])
         if peer.round is None or peer.round.done():
-            peer.round = asyncio.create_task(self._round(driver, peer))
+            peer.round = asyncio.create_task(self._run_round(driver, peer))
             self._rounds.add(peer.round)
             peer.round.add_done_callback(self._rounds.discard)
         running = peer.round
@@ -101,8 +101,10 @@ class ChecksumExchange:
             if not peer.is_answering:
                 peer.is_answering = True
                 self._tasks.spawn(self._answer(driver, peer))
-        elif (answer := peer.awaited.pop(frame.id, None)) is not None and not answer.done():
-            answer.set_result(frame)
+        else:
+            answer = peer.awaited.pop(frame.id, None)
+            if answer is not None and not answer.done():
+                answer.set_result(frame)
 
     def ended(self, driver: SessionDriver) -> None:
         """Forget a closed connection."""
@@ -118,22 +120,22 @@ class ChecksumExchange:
 
     # --- Both sides
 
-    async def _checksums(self, driver: SessionDriver, request: ChecksumsRequest) -> ChecksumsResponse:
+    async def _own_checksums(self, driver: SessionDriver, request: ChecksumsRequest) -> ChecksumsResponse:
         """Bring the adopted files up to date, and return our checksums. They are `settled` if no change is pending."""
-        offered, home = driver.offered.scope, self._runtime.home.path
-        stale = await self._runtime.files.flush()
-        await self._scan(driver, request.rescan)
+        peer_scope, home = driver.offered.scope, self._runtime.home.path
+        stale_paths = await self._runtime.files.flush()
+        await self._recompute_checksums(driver, request.rescan)
         is_rewriting = self._storage.engine.context.pending.is_rewriting
 
         def read(tx: Tx) -> ChecksumsResponse:
-            pending = backlog(tx, driver.peer, PATH, offered.contains, wall_ms())
+            pending = backlog(tx, driver.peer, PATH, peer_scope.contains, wall_ms())
             settled = pending.settled and not (pending.requests or is_rewriting or waiting_rows.exist(tx))
-            files = [file.no for file in adopted_files.read_all(tx) if str(home / file.path) in stale]
-            return ChecksumsResponse(request.id, settled, summarize(tx, offered, files))
+            stale_files = [file.no for file in adopted_files.read_all(tx) if str(home / file.path) in stale_paths]
+            return ChecksumsResponse(request.id, settled, summarize(tx, peer_scope, stale_files))
 
         return await self._storage.read(read)
 
-    async def _scan(self, driver: SessionDriver, tables: Collection[_Name]) -> None:
+    async def _recompute_checksums(self, driver: SessionDriver, tables: Collection[_Name]) -> None:
         """Compute from the rows the checksums of these tables, and those that were never complete."""
 
         def due(tx: Tx) -> list[int]:
@@ -158,11 +160,11 @@ class ChecksumExchange:
                 peer.request, begun = None, loop.time()
                 driver.hurry()
                 try:
-                    response = await self._checksums(driver, request)
+                    response = await self._own_checksums(driver, request)
                 except MeshError as error:
                     log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="comparing rows", reason=str(error))
                     response = ChecksumsResponse(request.id, settled=False, tables=None)
-                driver.compare(response)
+                driver.send_comparison(response)
                 if request.rescan:  # a member must not be able to keep this node scanning
                     await asyncio.sleep(loop.time() - begun)
         finally:
@@ -170,21 +172,22 @@ class ChecksumExchange:
 
     # --- Asking
 
-    async def _round(self, driver: SessionDriver, peer: _Peer) -> RowComparison:
+    async def _run_round(self, driver: SessionDriver, peer: _Peer) -> RowComparison:
         """Ask the peer for its checksums, compute ours, and act on the tables that differ."""
         rescan = tuple(name for name, (_, step) in peer.steps.items() if step is _Step.RESCAN)
         request = ChecksumsRequest(secrets.token_bytes(ID_BYTES), rescan)
         answer = peer.awaited[request.id] = asyncio.get_running_loop().create_future()
-        driver.compare(request)
+        driver.send_comparison(request)
         theirs = None if driver.link.closed else await answer
         if theirs is None:
             return RowComparison(pending="the connection closed while rows were being compared")
         if theirs.tables is None:
             return RowComparison(pending="it cannot read its database: run `meshnode doctor` there")
         try:
-            ours = await self._checksums(driver, request)
-            by_name = {(each.schema, each.name): each for each in theirs.tables}
-            pairs = {name: (each, by_name[name]) for each in ours.tables or () if (name := each[:2]) in by_name}
+            ours = await self._own_checksums(driver, request)
+            our_tables = {(each.schema, each.name): each for each in ours.tables or ()}
+            their_tables = {(each.schema, each.name): each for each in theirs.tables}
+            pairs = {name: (table, their_tables[name]) for name, table in our_tables.items() if name in their_tables}
             if not all(other.current for _, other in pairs.values()):
                 return RowComparison(pending="an adopted file there is not current: `meshnode status` there says why")
             return await self._follow_up(driver, peer, pairs, settled=ours.settled and theirs.settled)
@@ -199,43 +202,47 @@ class ChecksumExchange:
         *,
         settled: bool,
     ) -> RowComparison:
-        """Take the next step for each table that differs, and report it as still unsure, lasting or intended.
+        """Take the next step for each table that differs, and report it as undecided, lasting or intended.
 
         `settled` says that neither side has anything left to send. A difference is intended if a user erased rows.
         """
-        earlier = peer.latest
-        peer.latest = {name: found for name, pair in pairs.items() if (found := difference(*pair))}
-        peer.steps = {name: step for name, step in peer.steps.items() if name in peer.latest}
-        unsure = list[tuple[str, Hashable, Hashable]]()
+        previous_round = peer.differences
+        peer.differences = {name: found for name, pair in pairs.items() if (found := difference(*pair))}
+        peer.steps = {name: step for name, step in peer.steps.items() if name in peer.differences}
+        undecided = list[tuple[str, Hashable, Hashable]]()
         lasting = list[str]()
         intended = list[str]()
-        for name, found in peer.latest.items():
+        for name, found in peer.differences.items():
             ours, theirs = pairs[name]
             is_intended = ours.erased or theirs.erased
             # Act only on a difference that two rounds have found, since a write in between can cause one.
-            if settled and found == earlier.get(name):
-                await self._advance(driver, peer, name, is_repairable=found.in_store and not is_intended)
+            if settled and found == previous_round.get(name):
+                await self._try_next_remedy(driver, peer, name, is_repairable=found.in_store and not is_intended)
             if settled and peer.steps.get(name) == (found, _Step.LASTING):
                 (intended if is_intended else lasting).append(_describe(found, ours, theirs))
             else:
-                unsure.append((table_text(*name), comparable(ours, theirs), comparable(theirs, ours)))
-        if not unsure:
+                undecided.append((table_text(*name), comparable(ours, theirs), comparable(theirs, ours)))
+        if not undecided:
             return RowComparison("", tuple(lasting), tuple(intended))
         if settled:
             self._storage.changed.ring()  # the next round can follow at once
-        changing = peer.latest != earlier and not driver.session.incoming
-        pending = f"rows of {', '.join(table for table, _, _ in unsure)} are not equal yet"
-        return RowComparison(pending, tuple(lasting), tuple(intended), changing, tuple(unsure))
+        # Differences that vary while no backlog is arriving mean that someone keeps writing.
+        changing = peer.differences != previous_round and not driver.session.incoming
+        pending = f"rows of {', '.join(table for table, _, _ in undecided)} are not equal yet"
+        return RowComparison(pending, tuple(lasting), tuple(intended), changing, tuple(undecided))
 
-    async def _advance(self, driver: SessionDriver, peer: _Peer, table: _Name, *, is_repairable: bool) -> None:
+    async def _try_next_remedy(self, driver: SessionDriver, peer: _Peer, table: _Name, *, is_repairable: bool) -> None:
         """Try the next remedy for a differing table: recompute its checksums, then resend its rows, then give up."""
-        found, before = peer.latest[table], peer.steps.get(table)
+        found = peer.differences[table]
+        last_difference, last_step = peer.steps.get(table, (None, None))
         if not is_repairable:
             step = _Step.LASTING
-        elif before is None or before[0] != found:
+        elif found != last_difference:  # a new difference starts over
             step = _Step.RESCAN
+        elif last_step is _Step.RESCAN:
+            step = _Step.RESENT
         else:
-            step = _Step(min(before[1] + 1, _Step.LASTING))
+            step = _Step.LASTING
         if step is _Step.RESENT:
             await self._resend(driver, table)
         peer.steps[table] = found, step
@@ -243,7 +250,7 @@ class ChecksumExchange:
     async def _resend(self, driver: SessionDriver, table: _Name) -> None:
         """Make both sides send each other the events that determine a table's current rows."""
         await self._storage.transact(lambda context, tx: exchange_covering(context, tx, driver.peer, *table))
-        driver.requests(
+        driver.send_requests(
             await self._storage.write(lambda engine: outstanding_requests(engine.context, driver.peer, PATH))
         )
         driver.log_grew()

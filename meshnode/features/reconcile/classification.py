@@ -50,7 +50,7 @@ class DifferingRow(msgspec.Struct):
     ours: list[EventName] = []  # events that only this side has
     theirs: list[EventName] = []  # events that only the other side has
 
-    def worsen(self, kind: DifferenceKind, what: str) -> None:
+    def add_finding(self, kind: DifferenceKind, what: str) -> None:
         """Record a finding. The most severe one describes the row."""
         if kind > self.kind or not self.what:
             self.kind, self.what = kind, what
@@ -77,9 +77,10 @@ def classify_differences(search: RangeSearch, agreement: Agreement) -> Divergenc
             elif isinstance(name, EventName) and name.table < len(agreement.tables):
                 row = rows.setdefault((name.table, name.key), DifferingRow(name.table, name.key))
                 kind = _add_event(row, name, side.why.get(item, comparison.UNEXPLAINED), ours=ours)
+                # Resending can repair an event that is missing for no reason, unless the only copy is damaged.
                 if kind is DifferenceKind.FAULT and name.state != comparison.DAMAGED:
                     found.missing[0 if ours else 1].append(item)
-    _add_rows(rows, search, agreement)
+    _add_differing_rows(rows, search, agreement)
     found.differences = sorted(rows.values(), key=lambda each: (-each.kind, each.table, each.key))
     return found
 
@@ -97,7 +98,7 @@ def _add_event(row: DifferingRow, name: EventName, code: int, *, ours: bool) -> 
         kind, what = DifferenceKind.PENDING, f"an event exists only {where}, not delivered yet"
     else:
         kind, what = DifferenceKind.FAULT, f"an event exists only {where}"
-    row.worsen(kind, what)
+    row.add_finding(kind, what)
     return kind
 
 
@@ -110,19 +111,20 @@ def _explanation(code: int, where: str) -> str:
     }[code]
 
 
-def _add_rows(rows: dict[tuple[int, bytes], DifferingRow], search: RangeSearch, agreement: Agreement) -> None:
+def _add_differing_rows(rows: dict[tuple[int, bytes], DifferingRow], search: RangeSearch, agreement: Agreement) -> None:
     """Add the rows that differ although no differing event was found for them."""
-    ours, theirs = _rows_of(search.ours), _rows_of(search.theirs)
-    for at in sorted(ours.keys() | theirs.keys()):
-        if at in rows or at[0] >= len(agreement.tables):
-            continue  # differing events already explain the row
-        one, other = ours.get(at), theirs.get(at)
-        kind, what = _row_kind(one and one[0], other and other[0], [each[1] for each in (one, other) if each])
-        row = rows[at] = DifferingRow(*at)
-        row.worsen(kind, what)
+    ours, theirs = _row_versions(search.ours), _row_versions(search.theirs)
+    for table, key in sorted(ours.keys() | theirs.keys()):
+        is_explained_by_events = (table, key) in rows
+        if is_explained_by_events or table >= len(agreement.tables):  # the peer's table index is untrusted
+            continue
+        our_row, our_code = ours.get((table, key), (None, comparison.UNEXPLAINED))
+        their_row, their_code = theirs.get((table, key), (None, comparison.UNEXPLAINED))
+        kind, explanation = _explain_row(our_row, their_row, (our_code, their_code))
+        rows[table, key] = DifferingRow(table, key, kind, explanation)
 
 
-def _rows_of(side: OneSidedItems) -> dict[tuple[int, bytes], tuple[RowName, int]]:
+def _row_versions(side: OneSidedItems) -> dict[tuple[int, bytes], tuple[RowName, int]]:
     """Return the row versions that only this side has, by table and key, each with why the other side lacks it."""
     found = {}
     for item in side.items:
@@ -132,24 +134,24 @@ def _rows_of(side: OneSidedItems) -> dict[tuple[int, bytes], tuple[RowName, int]
     return found
 
 
-def _row_kind(one: RowName | None, other: RowName | None, codes: Iterable[int]) -> tuple[DifferenceKind, str]:
+def _explain_row(ours: RowName | None, theirs: RowName | None, codes: Iterable[int]) -> tuple[DifferenceKind, str]:
     """Explain why our row and the peer's differ. `codes` are the reasons why either side lacks some of its events."""
-    named = [each for each in (one, other) if each is not None]
+    versions = [each for each in (ours, theirs) if each is not None]
     causes = [_BY_CODE[code] for code in codes if code != comparison.UNEXPLAINED]
     if causes:
         return max(causes), f"the rows differ because of {_cause(max(causes))}"
-    if any(each.set == comparison.FROZEN for each in named):
+    if any(each.set == comparison.FROZEN for each in versions):
         return DifferenceKind.HORIZON, "the rows differ and depend on events below a horizon"
-    if one is None or other is None:
-        return DifferenceKind.FAULT, f"the row exists only {'here' if other is None else 'there'}, for no known reason"
-    if one.clocks != other.clocks:
+    if ours is None or theirs is None:
+        return DifferenceKind.FAULT, f"the row exists only {'here' if theirs is None else 'there'}, for no known reason"
+    if ours.clocks != theirs.clocks:
         return DifferenceKind.FAULT, "the rows have different clocks although their events match"
-    states = {one.state, other.state}
+    states = {ours.state, theirs.state}
     if comparison.MISSING in states:
-        where = "here" if one.state == comparison.MISSING else "there"
+        where = "here" if ours.state == comparison.MISSING else "there"
         return DifferenceKind.FAULT, f"the row is missing from its table {where}"
     if comparison.WITHHELD in states:
-        where = "here" if one.state == comparison.WITHHELD else "there"
+        where = "here" if ours.state == comparison.WITHHELD else "there"
         return DifferenceKind.SCHEMA, f"the row is withheld {where}: constraints of the table differ"
     return DifferenceKind.FAULT, "the rows have different values although their events and clocks match"
 
@@ -170,11 +172,13 @@ def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:
         return f"no table {'there' if own.key else 'here'}"
     if own.key != theirs.key:
         return "different primary key there"
-    one, other = dict(own.columns), dict(theirs.columns)
+    here, there = dict(own.columns), dict(theirs.columns)
     parts = [
-        _columns("only here", one.keys() - other.keys()),
-        _columns("only there", other.keys() - one.keys()),
-        _columns("different type there", {each for each in one.keys() & other.keys() if one[each] != other[each]}),
+        _list_columns("only here", here.keys() - there.keys()),
+        _list_columns("only there", there.keys() - here.keys()),
+        _list_columns(
+            "different type there", {each for each in here.keys() & there.keys() if here[each] != there[each]}
+        ),
     ]
     return "; ".join(filter(None, parts))
 
@@ -182,7 +186,7 @@ def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:
 _NAMED_COLUMNS: Final = 8
 
 
-def _columns(where: str, names: Iterable[str]) -> str:
+def _list_columns(where: str, names: Iterable[str]) -> str:
     ordered = sorted(names)
     more = f" and {len(ordered) - _NAMED_COLUMNS} more" if len(ordered) > _NAMED_COLUMNS else ""
     return f"{where}: {', '.join(ordered[:_NAMED_COLUMNS])}{more}" if ordered else ""

@@ -55,9 +55,9 @@ class ComparisonCoordinator:
         self._tasks: set[asyncio.Task[None]] = set()
         self._free_at: dict[bytes, float] = {}  # by peer, when it may be answered again
 
-    def start(self, live: Callable[[], Sequence[SessionDriver]]) -> None:
-        """Start the background work. `live` returns the current connections."""
-        self._deleted_rows.start(live)
+    def start(self, open_drivers: Callable[[], Sequence[SessionDriver]]) -> None:
+        """Start the background work. `open_drivers` returns the current connections."""
+        self._deleted_rows.start(open_drivers)
 
     def open(self, driver: SessionDriver, only: tuple[str, str] | None, on_items: OnItems) -> ComparisonInitiator:
         """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature."""
@@ -95,14 +95,14 @@ class ComparisonCoordinator:
         elif initiator is not None and initiator.id == frame.id and initiator.driver is driver:
             initiator.on_frame_untrusted(frame)
         elif isinstance(frame, Compare):
-            self._opened(driver, frame)
+            self._start_responder(driver, frame)
         elif responder is not None and responder.id == frame.id and responder.driver is driver:
             if isinstance(frame, CompareEnd):
-                self._drop(responder)
+                self._cancel_responder(responder)
             else:
                 responder.on_frame_untrusted(frame)
         elif isinstance(frame, CompareRequest):
-            driver.compare(CompareEnd(frame.id, "unknown comparison id"))
+            driver.send_comparison(CompareEnd(frame.id, "unknown comparison id"))
 
     def ended(self, driver: SessionDriver) -> None:
         """Abort the comparisons on a closed connection."""
@@ -111,31 +111,32 @@ class ComparisonCoordinator:
         initiator = self._initiators.get(driver.peer)
         responder = self._responders.get(driver.peer)
         if initiator is not None and initiator.driver is driver:
-            initiator.lost("the connection closed during the comparison")
+            initiator.fail("the connection closed during the comparison")
         if responder is not None and responder.driver is driver:
-            self._drop(responder)
+            self._cancel_responder(responder)
 
     async def stop(self) -> None:
         """Abort the comparisons that this node is answering."""
         for responder in list(self._responders.values()):
-            self._drop(responder)
+            self._cancel_responder(responder)
         await self._checksums.stop()
         await self._deleted_rows.stop()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _opened(self, driver: SessionDriver, frame: Compare) -> None:
+    def _start_responder(self, driver: SessionDriver, frame: Compare) -> None:
         """Start answering a comparison that a peer has opened, or tell it that this node is busy."""
         if driver.peer in self._responders or len(self._tasks) >= COMPARISONS_SERVED:
-            driver.compare(CompareEnd(frame.id, "busy with other comparisons: try again later"))
+            driver.send_comparison(CompareEnd(frame.id, "busy with other comparisons: try again later"))
             return
-        reading = ScanTask(self._storage, self._scan_lock, lambda _items: None)
-        responder = self._responders[driver.peer] = ComparisonResponder(self._storage, driver, frame, reading)
+        scan_task = ScanTask(self._storage, self._scan_lock, lambda _items: None)
+        responder = self._responders[driver.peer] = ComparisonResponder(self._storage, driver, frame, scan_task)
         task = asyncio.get_running_loop().create_task(self._serve(responder))
         responder.task = task
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _serve(self, responder: ComparisonResponder) -> None:
+        """Answer one comparison once the peer's rate limit allows it, and tell the peer why it ended."""
         peer, loop = responder.driver.peer, asyncio.get_running_loop()
         reason = "timed out waiting for the next request"
         try:
@@ -157,11 +158,11 @@ class ComparisonCoordinator:
             self._free_at[peer] = loop.time() + min(max(responder.worked_s, PAUSE_S), LONGEST_PAUSE_S)
             if self._responders.get(peer) is responder:
                 del self._responders[peer]
-                responder.driver.compare(CompareEnd(responder.id, reason))
+                responder.driver.send_comparison(CompareEnd(responder.id, reason))
 
-    def _drop(self, responder: ComparisonResponder) -> None:
+    def _cancel_responder(self, responder: ComparisonResponder) -> None:
         """Cancel a comparison that this node is answering, including its scan."""
-        responder.reading.over = True
+        responder.scan_task.is_cancelled = True
         self._responders.pop(responder.driver.peer, None)
         if responder.task is not None:
             responder.task.cancel()

@@ -26,124 +26,130 @@ from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareReque
 class Outcome(msgspec.Struct, frozen=True):
     """The result of a completed comparison."""
 
-    narrowed: RangeSearch  # the finished search, with the events and rows that only one side has
+    search: RangeSearch  # the finished search, with the events and rows that only one side has
     agreement: Agreement
     pairs: Sequence[tuple[TableDescriptor, TableDescriptor]]  # ours and theirs, for each agreed table
     own: AdvertisedTables
-    refused: Sequence[tuple[str, str, bool]]  # schema, name, and whether this side is the one that excludes it
+    excluded: Sequence[tuple[str, str, bool]]  # schema, name, and whether this side is the one that excludes it
 
 
 class ComparisonInitiator:
     """Drives a `RangeSearch` against the local store and the peer."""
 
     def __init__(
-        self, storage: Storage, driver: SessionDriver, only: tuple[str, str] | None, reading: ScanTask
+        self, storage: Storage, driver: SessionDriver, only: tuple[str, str] | None, scan_task: ScanTask
     ) -> None:
         self.id = secrets.token_bytes(ID_BYTES)
         self.driver = driver
         self._storage = storage
         self._only = only  # the one table to compare, or None for all
-        self._scan_task = reading
+        self._scan_task = scan_task
         self._side: LocalSide | None = None
-        self._no = 0
+        self._request_no = 0
         self._answer: asyncio.Future[Compare | CompareResponse] | None = None
-        self._over = False
-        self._left_s = COMPARE_WAIT_S  # the remaining time for all of the peer's responses
+        self._has_ended = False
+        self._budget_s = COMPARE_WAIT_S  # the remaining time for all of the peer's responses
 
     def on_frame_untrusted(self, frame: CompareFrame) -> None:
         """Accept a response from the peer. An unsolicited one raises ProtocolError."""
         if isinstance(frame, CompareEnd):
             todo = ": run `meshnode doctor` there" if frame.reason == CANNOT_READ else ""
-            self.lost(f"the other side ended the comparison: {frame.reason}{todo}")
+            self.fail(f"the other side ended the comparison: {frame.reason}{todo}")
             return
         if self._answer is None or self._answer.done() or not isinstance(frame, Compare | CompareResponse):
             raise ProtocolError("unsolicited comparison response")
         self._answer.set_result(frame)
 
-    def lost(self, why: str) -> None:
+    def fail(self, why: str) -> None:
         """Fail the pending request and any later ones."""
-        self._over = True
+        self._has_ended = True
         if self._answer is not None and not self._answer.done():
             self._answer.set_exception(TransportError(why))
 
     def end(self) -> None:
         """Cancel the scan and tell the peer that the comparison is over."""
-        self._scan_task.over = True
-        if not self._over:
-            self._over = True
-            self.driver.compare(CompareEnd(self.id, "done"))
+        self._scan_task.is_cancelled = True
+        if not self._has_ended:
+            self._has_ended = True
+            self.driver.send_comparison(CompareEnd(self.id, "done"))
 
     async def run(self) -> Outcome:
-        """Run the comparison. Raises TransportError if the peer does not complete it."""
-        offered, only = self.driver.offered.scope, self._only
-        own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, only=only))
+        """Agree on the tables, then search for differences. Raises TransportError if the peer does not finish."""
+        peer_scope, only = self.driver.offered.scope, self._only
+        own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, peer_scope, only=only))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        response = await self._exchange(Compare(self.id, nonce, own.hlc, own.thinned, own.tables), self._idle_s)
+        response = await self._exchange(
+            Compare(self.id, nonce, own.hlc, own.thinned, own.tables), self._response_timeout_s
+        )
         if not isinstance(response, Compare):
             raise self._protocol_failure("it did not list its tables")
         theirs = response.tables
-        chosen = await self._storage.read(lambda tx: table_negotiation.accepted_tables(tx, offered, theirs))
-        names = {(each.schema, each.name) for each in own.tables}
-        chosen = [each for each in chosen if only is None or tuple(theirs[each][:2]) in names]
-        every = list(match_tables(own.tables, theirs).values())
-        pairs = [every[each] for each in chosen]
+        accepted = await self._storage.read(lambda tx: table_negotiation.accepted_tables(tx, peer_scope, theirs))
+        own_names = {(each.schema, each.name) for each in own.tables}
+        if only is not None:  # the peer lists all of its tables regardless
+            accepted = [index for index in accepted if (theirs[index].schema, theirs[index].name) in own_names]
+        all_pairs = list(match_tables(own.tables, theirs).values())
+        pairs = [all_pairs[each] for each in accepted]
         agreement = agree(
             (nonce, response.nonce),
             (own.hlc, within_skew(response.hlc, own.hlc)),
             pairs,
             thinned=own.thinned or response.thinned,
         )
-        narrowed = RangeSearch(chosen)
-        await self.narrow(narrowed, agreement)
+        search = RangeSearch(accepted)
+        await self.run_search(search, agreement)
         peer_names = {(each.schema, each.name) for each in theirs}
         # The tables that are not compared, each with whether it was this side that left it out.
-        refused = [(*name, False) for name in sorted(names - peer_names)]
+        excluded = [(*name, False) for name in sorted(own_names - peer_names)]
         if only is None:
-            refused += [(*name, True) for name in sorted(peer_names - {(each.schema, each.name) for each, _ in pairs})]
-        return Outcome(narrowed, agreement, pairs, own, refused)
+            excluded += [(*name, True) for name in sorted(peer_names - {(each.schema, each.name) for each, _ in pairs})]
+        return Outcome(search, agreement, pairs, own, excluded)
 
-    async def narrow(self, narrowed: RangeSearch, agreement: Agreement) -> None:
+    async def run_search(self, search: RangeSearch, agreement: Agreement) -> None:
         """Run the search until it has no more queries."""
-        while (step := narrowed.step()) is not None:
+        while (step := search.step()) is not None:
             own = asyncio.ensure_future(self._ask_locally(step.own, agreement))
             theirs = asyncio.ensure_future(self._ask_peer(step.theirs))
             try:
-                narrowed.take(*await asyncio.gather(own, theirs))
+                search.take(*await asyncio.gather(own, theirs))
             except ProtocolError as error:
                 raise self._protocol_failure(str(error)) from error
             finally:
                 own.cancel()
                 theirs.cancel()
 
-    async def _ask_locally(self, ask: Query, agreement: Agreement) -> tuple[Any, ...]:
+    async def _ask_locally(self, query: Query, agreement: Agreement) -> tuple[Any, ...]:
         """Return this node's answers to a query. The first one scans the store."""
         if self._side is None:
-            self._side = await self._scan_task.side(agreement, self.driver)
-        return await answer_request(self._storage, self.driver, self._side, ask)
+            self._side = await self._scan_task.run(agreement, self.driver)
+        return await answer_request(self._storage, self.driver, self._side, query)
 
-    async def _ask_peer(self, ask: Query) -> tuple[Any, ...]:
+    async def _ask_peer(self, query: Query) -> tuple[Any, ...]:
         """Return the peer's answers to a query. TABLES makes it scan its data, so that has a longer timeout."""
-        if not ask.of and ask.what != comparison.TABLES:
+        if not query.of and query.what != comparison.TABLES:
             return ()
-        self._no += 1
-        request = CompareRequest(self.id, self._no, ask.what, ask.of)
-        response = await self._exchange(request, COMPARE_SCAN_S if ask.what == comparison.TABLES else self._idle_s)
-        if not isinstance(response, CompareResponse) or (response.no, response.what) != (self._no, ask.what):
+        self._request_no += 1
+        request = CompareRequest(self.id, self._request_no, query.what, query.of)
+        response = await self._exchange(
+            request, COMPARE_SCAN_S if query.what == comparison.TABLES else self._response_timeout_s
+        )
+        if not isinstance(response, CompareResponse) or (response.no, response.what) != (self._request_no, query.what):
             raise self._protocol_failure("its response does not match the request")
         return response.of
 
     @property
-    def _idle_s(self) -> float:
+    def _response_timeout_s(self) -> float:
         """The timeout for one response, limited by the remaining budget for all of them."""
-        return max(min(COMPARE_IDLE_S, self._left_s), 0.0)
+        return max(min(COMPARE_IDLE_S, self._budget_s), 0.0)
 
     async def _exchange(self, frame: CompareFrame, seconds: float) -> Compare | CompareResponse:
-        if self._over:
+        """Send a request and wait up to `seconds` for its response, charging the wait to the time budget."""
+        if self._has_ended:
             raise TransportError("the connection closed during the comparison")
         loop = asyncio.get_running_loop()
         started = loop.time()
         self._answer = loop.create_future()
-        self.driver.compare(frame)
+        self.driver.send_comparison(frame)
         try:
             async with asyncio.timeout(seconds):
                 return await self._answer
@@ -153,7 +159,7 @@ class ComparisonInitiator:
         finally:
             self._answer = None
             if seconds <= COMPARE_IDLE_S:  # the peer's scan has a separate timeout
-                self._left_s -= loop.time() - started
+                self._budget_s -= loop.time() - started
 
     def _protocol_failure(self, how: str) -> TransportError:
         self.driver.link.close(CloseCode.PROTOCOL_ERROR, f"a comparison: {how}")

@@ -38,11 +38,13 @@ from meshnode.wire.comparison import Agreement, EventName, Name, RowName
 class ItemLookup:
     """Lookups within one database snapshot."""
 
-    def __init__(self, tx: Tx, agreement: Agreement, stream: Stream, membership: Membership, taken: Sequence[bool]):
+    def __init__(
+        self, tx: Tx, agreement: Agreement, stream: Stream, membership: Membership, is_replicated: Sequence[bool]
+    ):
         self._tx = tx
         self._agreement = agreement
         self._membership = membership
-        self._is_replicated = taken  # per table, whether it is still fully replicated
+        self._is_replicated = is_replicated  # per table, whether it is still fully replicated
         self._sites = SiteNumbers()
         self._delivery = PeerDelivery(tx, stream.peer, stream.path)
         numbers = TableNumbers()
@@ -51,18 +53,19 @@ class ItemLookup:
         self._replicated_tables: dict[int, ReplicatedTable | None] = {}
         self._requests = [read_request(body) for _, _, body in history_requests.requests(tx)]
 
-    def name(self, place: ItemLocation) -> Name | None:
+    def name(self, location: ItemLocation) -> Name | None:
         """Identify the item at a location, or return None if it is gone."""
-        if place.set == comparison.EVENTS:
-            return self._event(place)
-        table = self._table(place.table)
-        row = table.row(place.key) if table is not None else None
-        return None if row is None else self._row(place.table, row)
+        if location.set == comparison.EVENTS:
+            return self._event_name(location)
+        table = self._table(location.table)
+        row = table.row(location.key) if table is not None else None
+        return None if row is None else self._row_name(location.table, row)
 
-    def _event(self, place: ItemLocation) -> EventName | None:
+    def _event_name(self, location: ItemLocation) -> EventName | None:
         """Describe a logged event, and whether it is damaged or undelivered. Return None if it has left the log."""
         found = self._tx.execute(
-            "SELECT site_no, table_no, physical, logical, event FROM meshnode_log WHERE position = ?", (place.position,)
+            "SELECT site_no, table_no, physical, logical, event FROM meshnode_log WHERE position = ?",
+            (location.position,),
         ).fetchone()
         if found is None:
             return None
@@ -73,13 +76,13 @@ class ItemLookup:
         except EnvelopeError:
             site, event_id = self._sites.site_of(self._tx, site_no), blake3_256(data)
             clock = (from_sql(physical), from_sql(logical))
-            return EventName(comparison.EVENTS, place.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
-        state = 0 if self._delivery.has(place.position, site_no, table_no) else comparison.PENDING
+            return EventName(comparison.EVENTS, location.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
+        state = 0 if self._delivery.has(location.position, site_no, table_no) else comparison.PENDING
         columns = None if event.columns is None else tuple(event.columns)
         key = event.key_bytes
-        return EventName(comparison.EVENTS, place.table, event.site, *event.hlc, event.event_id, key, columns, state)
+        return EventName(comparison.EVENTS, location.table, event.site, *event.hlc, event.event_id, key, columns, state)
 
-    def _row(self, table: int, row: ComparedRow) -> RowName:
+    def _row_name(self, table: int, row: ComparedRow) -> RowName:
         """Describe a row. It is FROZEN if it depends on events below the horizon, which one side may have dropped."""
         frozen = hlc_of_rank(row.lowest) < self._agreement.tables[table].horizon
         return RowName(
@@ -104,10 +107,10 @@ class ItemLookup:
         if len(name.key) > EVENT_BYTES:
             return comparison.UNEXPLAINED
         if isinstance(name, RowName):
-            return self._why_row(name)
-        return self._why_event(name)
+            return self._explain_missing_row(name)
+        return self._explain_missing_event(name)
 
-    def _why_row(self, name: RowName) -> int:
+    def _explain_missing_row(self, name: RowName) -> int:
         """Return the reason why this side's scan lacks the peer's version of a row."""
         entry, table = self._entries[name.table], self._table(name.table)
         if table is None:
@@ -118,10 +121,10 @@ class ItemLookup:
             return comparison.WAITED_FOR
         row = table.row(name.key)
         # Our version of the row is reported as its own item, unless it has changed since the comparison began.
-        moved = row is not None and RowClassifier(self._agreement, name.table).set_of(row) is None
-        return comparison.WAITED_FOR if moved else comparison.UNEXPLAINED
+        changed_since_scan = row is not None and RowClassifier(self._agreement, name.table).set_of(row) is None
+        return comparison.WAITED_FOR if changed_since_scan else comparison.UNEXPLAINED
 
-    def _why_event(self, name: EventName) -> int:
+    def _explain_missing_event(self, name: EventName) -> int:
         """Return the code of the first reason that explains why this side's scan lacks one of the peer's events."""
         tx, entry = self._tx, self._entries[name.table]
         if held.has_receipt(tx, name.id) or name.hlc < entry.horizon:
@@ -135,6 +138,7 @@ class ItemLookup:
             return comparison.WAITED_FOR
         if not self._key_fits(name):
             return comparison.SCHEMA
+        # `thinned`: one side may have dropped overwritten events, as compaction does.
         if self._agreement.thinned and self._is_superseded(name, entry):
             return comparison.HORIZON
         return comparison.UNEXPLAINED
@@ -155,7 +159,8 @@ class ItemLookup:
         if position is None:
             return None
         outline = event_log.outline_after(self._tx, position - 1, position, 1)
-        return comparison.SCHEMA if outline and outline[0][3] == event_log.UNRESOLVED else comparison.WAITED_FOR
+        has_unfit_key = any(state == event_log.UNRESOLVED for _, _, _, state in outline)
+        return comparison.SCHEMA if has_unfit_key else comparison.WAITED_FOR
 
     def _key_fits(self, name: EventName) -> bool:
         """Return whether the event's key fits the local table. Without a table, the event would be held."""
@@ -183,6 +188,8 @@ class ItemLookup:
         rank = rank_bytes(Hlc(name.physical, name.logical), name.site, name.id)
         if state.tombstone is not None and state.tombstone > rank:
             return True
-        if name.columns is None or state.upsert is None or state.upsert <= rank:
+        is_delete = name.columns is None  # only a later delete supersedes it
+        has_later_upsert = state.upsert is not None and state.upsert > rank
+        if is_delete or not has_later_upsert:
             return False
-        return all(each in state.columns and state.columns[each] > rank for each in name.columns)
+        return all(each in state.columns and state.columns[each] > rank for each in name.columns or ())

@@ -1,7 +1,7 @@
 """Answer comparison queries from a completed scan, and queue missing events for resending (profile §15).
 
-An *item* is the hash of an event or a row. A query's kind is `what`, and its arguments are `of`. It asks for the totals
-of TABLES or of hash RANGES, the ITEMS in ranges, the NAMES that identify items, or WHY this side lacks them.
+An *item* is the hash of an event or a row. A query asks for the totals of TABLES or of hash RANGES, the ITEMS in
+ranges, the NAMES that identify items, or WHY this side lacks them.
 """
 
 from __future__ import annotations
@@ -38,65 +38,65 @@ class LocalSide:
         self._peer = peer
         self._path = path
         self._offered = offered
-        self._places: dict[bytes, ItemLocation] = {}
+        self._locations: dict[bytes, ItemLocation] = {}
 
-    def answer_untrusted(self, tx: Tx, what: str, of: Sequence[Any], membership: Membership) -> tuple[Any, ...]:
-        """Answer any query except `again`, truncating the result to fit one frame."""
-        match what:
+    def answer_untrusted(self, tx: Tx, kind: str, arguments: Sequence[Any], membership: Membership) -> tuple[Any, ...]:
+        """Answer any query that only reads, truncating the result to fit one frame."""
+        match kind:
             case comparison.TABLES:
                 return self._scan.totals()
             case comparison.RANGES:
-                return tuple(self._scan.children(each) for each in of)
+                return tuple(self._scan.children(each) for each in arguments)
             case comparison.ITEMS:
-                return self._items(tx, of)
+                return self._list_items(tx, arguments)
         lookup = self._lookup(tx, membership)
-        if what == comparison.WHY:
-            return tuple(lookup.explain_missing_untrusted(each) for each in of)
-        self._find(tx, of)
-        return _fitting(lookup, [self._places.get(each) for each in of])
+        if kind == comparison.WHY:
+            return tuple(lookup.explain_missing_untrusted(each) for each in arguments)
+        self._locate(tx, arguments)  # the remaining kind is NAMES
+        return _names_that_fit(lookup, [self._locations.get(each) for each in arguments])
 
     def positions(self, items: Sequence[bytes]) -> list[int]:
         """Return the log positions of these event items, skipping those that were not listed."""
-        places = [self._places.get(each) for each in items]
-        return [each.position for each in places if each is not None and each.set == comparison.EVENTS]
+        locations = [self._locations.get(each) for each in items]
+        return [each.position for each in locations if each is not None and each.set == comparison.EVENTS]
 
-    def _items(self, tx: Tx, of: Sequence[Range]) -> tuple[bytes, ...]:
+    def _list_items(self, tx: Tx, ranges: Sequence[Range]) -> tuple[bytes, ...]:
         """Return the concatenated items of each range, and cache their locations for the queries that follow."""
-        lists = self._scan.items(tx, of)
+        lists = self._scan.items(tx, ranges)
         for found in lists:
-            self._remember(found)
+            self._cache_locations(found)
         return tuple(b"".join(found) for found in lists)
 
-    def _remember(self, found: dict[bytes, ItemLocation]) -> None:
-        if len(self._places) + len(found) > PLACES:
-            self._places.clear()
-        self._places.update(found)
+    def _cache_locations(self, found: dict[bytes, ItemLocation]) -> None:
+        if len(self._locations) + len(found) > PLACES:
+            self._locations.clear()
+        self._locations.update(found)
 
-    def _find(self, tx: Tx, items: Sequence[bytes]) -> None:
+    def _locate(self, tx: Tx, items: Sequence[bytes]) -> None:
         """Locate the items that have dropped out of the cache, by listing the smallest ranges that contain them."""
-        known = {each: self._places[each] for each in items if each in self._places}
+        known = {each: self._locations[each] for each in items if each in self._locations}
         leaves = sorted({leaf_of(each) for each in items if each not in known})
         ranges = [Range(set_no, DEPTH, leaf) for leaf in leaves for set_no in comparison.SETS]
         while ranges:
             lists = self._scan.items(tx, ranges)
-            ranges = ranges[len(lists) :]
+            ranges = ranges[len(lists) :]  # one call lists only as many ranges as fit in a response
             known.update({item: found[item] for found in lists for item in items if item in found})
-        self._remember(known)
+        self._cache_locations(known)
 
     def _lookup(self, tx: Tx, membership: Membership) -> ItemLookup:
         stream = Stream(self._peer, SiteNumbers().find(tx, self._peer) or _NOWHERE, self._path)
         replicated, numbers = ReplicatedTables(tx, self._offered), TableNumbers()
         tables = self._scan.agreement.tables
-        taken = [replicated.whole(numbers.entry(tx, each.schema, each.name)) for each in tables]
-        return ItemLookup(tx, self._scan.agreement, stream, membership, taken)
+        is_replicated = [replicated.is_fully_replicated(numbers.entry(tx, each.schema, each.name)) for each in tables]
+        return ItemLookup(tx, self._scan.agreement, stream, membership, is_replicated)
 
 
-def _fitting(lookup: ItemLookup, places: Sequence[ItemLocation | None]) -> tuple[Name | None, ...]:
+def _names_that_fit(lookup: ItemLookup, locations: Sequence[ItemLocation | None]) -> tuple[Name | None, ...]:
     """Describe as many items as fit in one response, and at least one."""
     names: list[Name | None] = []
     size = 0
-    for place in places:
-        name = None if place is None else lookup.name(place)
+    for location in locations:
+        name = None if location is None else lookup.name(location)
         size += 1 if name is None else name_bytes(name)
         if names and size > COMPARED_BYTES:
             break

@@ -62,35 +62,35 @@ class RangeSearch:
         self.left_out = 0  # differing ranges and items beyond the search limits
         self.steps = 0
         self._tables: tuple[int, ...] | None = tuple(tables)  # None once their totals are compared
-        self._ranges: deque[Range] = deque()  # differing ranges to subdivide
-        self._lists: deque[tuple[Range, int]] = deque()  # small ranges to list, with the expected size in bytes
+        self._to_split: deque[Range] = deque()  # differing ranges to subdivide
+        self._to_list: deque[tuple[Range, int]] = deque()  # small ranges to list, with the expected size in bytes
         self._listed = 0
         # Items to identify, to explain and to resend. Each pair has ours, then the peer's.
         self._unnamed: tuple[deque[bytes], deque[bytes]] = (deque(), deque())
         self._unexplained: tuple[deque[bytes], deque[bytes]] = (deque(), deque())
-        self._again: tuple[list[bytes], list[bytes]] = ([], [])
+        self._to_resend: tuple[list[bytes], list[bytes]] = ([], [])
         self._asked: SearchStep | None = None
 
     # --- Queries.
 
     def step(self) -> SearchStep | None:
         """Return the next queries, or None if the search is complete."""
-        self._asked = self._next()
+        self._asked = self._next_step()
         self.steps += self._asked is not None
         return self._asked
 
-    def _next(self) -> SearchStep | None:
+    def _next_step(self) -> SearchStep | None:
         """Return the next queries for both sides, or None at the end.
 
         The search narrows from table totals to ranges to single items. It then asks what those are, why the other side
         lacks them and, for a repair, to send them again.
         """
         if self._tables is not None:
-            return _both(comparison.TABLES, self._tables)
-        if self._ranges:
-            return _both(comparison.RANGES, islice(self._ranges, COMPARED_RANGES))
-        if self._lists:
-            return _both(comparison.ITEMS, _fitting(self._lists))
+            return _ask_both(comparison.TABLES, self._tables)
+        if self._to_split:
+            return _ask_both(comparison.RANGES, islice(self._to_split, COMPARED_RANGES))
+        if self._to_list:
+            return _ask_both(comparison.ITEMS, _prefix_that_fits(self._to_list))
         if any(self._unnamed):
             return SearchStep(
                 *(Query(comparison.NAMES, tuple(islice(each, COMPARED_RANGES))) for each in self._unnamed)
@@ -99,21 +99,17 @@ class RangeSearch:
             # Each is asked why it does not have what the other named.
             ours, theirs = self._unexplained
             return SearchStep(
-                Query(comparison.WHY, _fitting_names(self.theirs, theirs)),
-                Query(comparison.WHY, _fitting_names(self.ours, ours)),
+                Query(comparison.WHY, _names_that_fit(self.theirs, theirs)),
+                Query(comparison.WHY, _names_that_fit(self.ours, ours)),
             )
-        if any(self._again):
-            return SearchStep(*(Query(comparison.AGAIN, tuple(each[:COMPARED_RANGES])) for each in self._again))
+        if any(self._to_resend):
+            return SearchStep(*(Query(comparison.AGAIN, tuple(each[:COMPARED_RANGES])) for each in self._to_resend))
         return None
 
     def request_resend(self, ours: Iterable[bytes], theirs: Iterable[bytes]) -> None:
         """Schedule events that only one side has to be resent to the other."""
-        self._again[0].extend(ours)
-        self._again[1].extend(theirs)
-
-    @property
-    def _sides(self) -> tuple[OneSidedItems, OneSidedItems]:
-        return self.ours, self.theirs
+        self._to_resend[0].extend(ours)
+        self._to_resend[1].extend(theirs)
 
     # --- Answers.
 
@@ -124,61 +120,62 @@ class RangeSearch:
         _check_length_untrusted(asked.theirs, theirs_untrusted)
         match asked.own.what:
             case comparison.TABLES:
-                self._take_tables(own, theirs_untrusted)
+                self._compare_tables(own, theirs_untrusted)
             case comparison.RANGES:
-                self._take_ranges(own, theirs_untrusted)
+                self._compare_ranges(own, theirs_untrusted)
             case comparison.ITEMS:
-                self._take_items(own, theirs_untrusted)
+                self._compare_items(own, theirs_untrusted)
             case comparison.NAMES:
-                for side, of, waiting, names in zip(
-                    self._sides, asked, self._unnamed, (own, theirs_untrusted), strict=True
-                ):
-                    self.left_out += _take_names(side, of, waiting, names)
-                self._names_known()
-            case comparison.WHY:
-                for side, waiting, codes in zip(self._sides, self._unexplained, (theirs_untrusted, own), strict=True):
-                    for code in codes:
-                        side.why[waiting.popleft()] = code
+                our_unnamed, their_unnamed = self._unnamed
+                self.left_out += _store_names(self.ours, asked.own, our_unnamed, own)
+                self.left_out += _store_names(self.theirs, asked.theirs, their_unnamed, theirs_untrusted)
+                self._queue_why_queries()
+            case comparison.WHY:  # each side explains why it lacks the other's items
+                our_unexplained, their_unexplained = self._unexplained
+                for code in theirs_untrusted:
+                    self.ours.why[our_unexplained.popleft()] = code
+                for code in own:
+                    self.theirs.why[their_unexplained.popleft()] = code
             case comparison.AGAIN:
-                for left, of in zip(self._again, asked, strict=True):
-                    del left[: len(of.of)]
+                for queued, query in zip(self._to_resend, asked, strict=True):
+                    del queued[: len(query.of)]
 
-    def _take_tables(self, own: tuple[TableTotals, ...], theirs: tuple[TableTotals, ...]) -> None:
+    def _compare_tables(self, own: tuple[TableTotals, ...], theirs: tuple[TableTotals, ...]) -> None:
         """Queue the whole range of each set (events, rows, frozen rows) whose totals differ in any table."""
         self._tables, self.own_totals, self.their_totals = None, own, theirs
         differing = {
-            at
-            for one, other in zip(own, theirs, strict=True)
-            for at in comparison.SETS
-            if one.sets[at] != other.sets[at]
+            set_no
+            for here, there in zip(own, theirs, strict=True)
+            for set_no in comparison.SETS
+            if here.sets[set_no] != there.sets[set_no]
         }
-        self._ranges.extend(Range(each, 0, 0) for each in sorted(differing))
+        self._to_split.extend(Range(each, 0, 0) for each in sorted(differing))
 
-    def _take_ranges(self, own: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
+    def _compare_ranges(self, own: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
         """Compare the totals of subranges. One that differs is listed if it is small, and otherwise split again."""
         for ours, response in zip(own, theirs, strict=False):
-            children = subranges(self._ranges.popleft())
-            for child, one, other in zip(children, unpack_totals(ours), unpack_totals(response), strict=True):
-                if one == other:
+            children = subranges(self._to_split.popleft())
+            for child, here, there in zip(children, unpack_totals(ours), unpack_totals(response), strict=True):
+                if here == there:
                     continue
-                if self._listed + len(self._ranges) >= COMPARE_NAMED:  # too many to examine, so only count them
-                    self.left_out += max(abs(one.size - other.size), 1)
-                elif child.depth == DEPTH or one.size + other.size <= LISTED:
-                    listed = min(max(one.size, other.size), COMPARED_ITEMS) * ITEM_BYTES
-                    self._lists.append((child, listed))
+                if self._listed + len(self._to_split) >= COMPARE_NAMED:  # too many to examine, so only count them
+                    self.left_out += max(abs(here.size - there.size), 1)
+                elif child.depth == DEPTH or here.size + there.size <= LISTED:
+                    size_bytes = min(max(here.size, there.size), COMPARED_ITEMS) * ITEM_BYTES
+                    self._to_list.append((child, size_bytes))
                     self._listed += 1
                 else:
-                    self._ranges.append(child)
+                    self._to_split.append(child)
 
-    def _take_items(self, own: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
+    def _compare_items(self, own: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
         """Compare both sides' lists of each range, and keep the items that only one has."""
         for ours, response in zip(own, theirs, strict=False):
-            self._lists.popleft()
-            one, other = _unpacked(ours), _unpacked(response)
-            self._add(self.ours, 0, [each for each in one if each not in other])
-            self._add(self.theirs, 1, [each for each in other if each not in one])
+            self._to_list.popleft()
+            here, there = _split_items(ours), _split_items(response)
+            self._queue_for_naming(self.ours, 0, [each for each in here if each not in there])
+            self._queue_for_naming(self.theirs, 1, [each for each in there if each not in here])
 
-    def _add(self, side: OneSidedItems, which: int, items: Sequence[bytes]) -> None:
+    def _queue_for_naming(self, side: OneSidedItems, which: int, items: Sequence[bytes]) -> None:
         """Queue one side's extra items to be identified, up to the limit. `which` is 0 for us and 1 for the peer."""
         items = [each for each in items if each not in side.items]  # a faulty peer may list an item in two ranges
         room = max(COMPARE_NAMED - len(side.items), 0)
@@ -186,20 +183,20 @@ class RangeSearch:
         side.items.update(dict.fromkeys(items[:room]))
         self._unnamed[which].extend(items[:room])
 
-    def _names_known(self) -> None:
+    def _queue_why_queries(self) -> None:
         """Queue the `why` queries once every item is identified."""
         if any(self._unnamed):
             return
-        for side, waiting in zip(self._sides, self._unexplained, strict=True):
+        for side, waiting in zip((self.ours, self.theirs), self._unexplained, strict=True):
             waiting.extend(each for each in side.items if side.names.get(each) is not None)
 
 
-def _both(what: str, of: Iterable[Any]) -> SearchStep:
+def _ask_both(what: str, of: Iterable[Any]) -> SearchStep:
     asked = Query(what, tuple(of))
     return SearchStep(asked, asked)
 
 
-def _fitting(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
+def _prefix_that_fits(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
     """Return as many entries as fit in one frame, and at least one. Each comes with its size in bytes."""
     chosen: list[T] = []
     total = 0
@@ -211,16 +208,16 @@ def _fitting(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
     return tuple(chosen)
 
 
-def _fitting_names(side: OneSidedItems, items: Iterable[bytes]) -> tuple[Name, ...]:
+def _names_that_fit(side: OneSidedItems, items: Iterable[bytes]) -> tuple[Name, ...]:
     names = (side.names[item] for item in items)
-    return _fitting((name, name_bytes(name)) for name in names if name is not None)
+    return _prefix_that_fits((name, name_bytes(name)) for name in names if name is not None)
 
 
-def _unpacked(packed: bytes) -> dict[bytes, None]:
+def _split_items(packed: bytes) -> dict[bytes, None]:
     return dict.fromkeys(packed[at : at + ITEM_BYTES] for at in range(0, len(packed), ITEM_BYTES))
 
 
-def _take_names(side: OneSidedItems, asked: Query, waiting: deque[bytes], names: Sequence[Name | None]) -> int:
+def _store_names(side: OneSidedItems, asked: Query, waiting: deque[bytes], names: Sequence[Name | None]) -> int:
     """Store names up to the memory limit, and return the number of items dropped."""
     left_out = 0
     for item, name in zip(asked.of, names, strict=False):
@@ -237,9 +234,9 @@ def _take_names(side: OneSidedItems, asked: Query, waiting: deque[bytes], names:
 
 def _check_length_untrusted(asked: Query, response: Sequence[Any]) -> None:
     """Check that the answer covers a non-empty prefix of the query, or all of it for `tables`."""
-    whole = asked.what == comparison.TABLES
-    most = 1 if asked.what == comparison.AGAIN else len(asked.of)
-    if not asked.of:
-        most = 0
-    if len(response) > most or (most and not response) or (whole and len(response) != most):
+    most = len(asked.of)
+    if asked.what == comparison.AGAIN:  # answered by a single count
+        most = min(most, 1)
+    least = most if asked.what == comparison.TABLES else min(most, 1)
+    if not least <= len(response) <= most:
         raise ProtocolError(f"{len(response)} answers to {most} questions for {asked.what}")

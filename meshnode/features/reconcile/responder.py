@@ -23,15 +23,15 @@ from meshnode.wire.frames import Compare, CompareFrame, CompareRequest, CompareR
 class ComparisonResponder:
     """Agrees on tables, scans them, and answers the peer's requests in order."""
 
-    def __init__(self, storage: Storage, driver: SessionDriver, opened: Compare, reading: ScanTask) -> None:
-        self.id = opened.id
+    def __init__(self, storage: Storage, driver: SessionDriver, opening: Compare, scan_task: ScanTask) -> None:
+        self.id = opening.id
         self.driver = driver
-        self.reading = reading
+        self.scan_task = scan_task
         self.worked_s = 0.0
         """The time spent on this comparison. The peer waits as long before its next one."""
         self.task: asyncio.Task[None] | None = None
         self._storage = storage
-        self._opened = opened
+        self._opening = opening
         self._requests: asyncio.Queue[CompareRequest] = asyncio.Queue(1)
 
     def on_frame_untrusted(self, frame: CompareFrame) -> None:
@@ -42,40 +42,40 @@ class ComparisonResponder:
 
     async def run(self) -> str:
         """Serve the comparison and return the reason for ending it. Raises TimeoutError if the peer goes idle."""
-        theirs, offered = self._opened.tables, self.driver.offered.scope
+        theirs, offered = self._opening.tables, self.driver.offered.scope
         named = [(each.schema, each.name) for each in theirs]
         own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, named=named))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        self.driver.compare(Compare(self.id, nonce, own.hlc, own.thinned, own.tables))
-        first = await self._next(1)
+        self.driver.send_comparison(Compare(self.id, nonce, own.hlc, own.thinned, own.tables))
+        first = await self._receive_request(1)
         if first.what != comparison.TABLES or any(each >= len(own.tables) for each in first.of):
             raise ProtocolError("the first comparison request must select from the listed tables")
         pairs = list(match_tables(theirs, own.tables).values())
         agreement = agree(
-            (self._opened.nonce, nonce),
-            (within_skew(self._opened.hlc, own.hlc), own.hlc),
+            (self._opening.nonce, nonce),
+            (within_skew(self._opening.hlc, own.hlc), own.hlc),
             [pairs[each] for each in first.of],
-            thinned=self._opened.thinned or own.thinned,
+            thinned=self._opening.thinned or own.thinned,
         )
-        with self._working():
-            side = await self.reading.side(agreement, self.driver)
-        read_s = self.worked_s
+        with self._timed():
+            side = await self.scan_task.run(agreement, self.driver)
+        scan_s = self.worked_s
         await self._answer(side, first)
         no = 2
-        while no <= COMPARE_REQUESTS and self.worked_s - read_s <= COMPARE_WORK_S:
-            await self._answer(side, await self._next(no))
+        while no <= COMPARE_REQUESTS and self.worked_s - scan_s <= COMPARE_WORK_S:
+            await self._answer(side, await self._receive_request(no))
             no += 1
         return "the request or time limit of one comparison was reached"
 
     @contextmanager
-    def _working(self) -> Iterator[None]:
+    def _timed(self) -> Iterator[None]:
         begun = asyncio.get_running_loop().time()
         try:
             yield
         finally:
             self.worked_s += asyncio.get_running_loop().time() - begun
 
-    async def _next(self, no: int) -> CompareRequest:
+    async def _receive_request(self, no: int) -> CompareRequest:
         async with asyncio.timeout(COMPARE_IDLE_S):
             request = await self._requests.get()
         if request.no != no:
@@ -83,6 +83,6 @@ class ComparisonResponder:
         return request
 
     async def _answer(self, side: LocalSide, request: CompareRequest) -> None:
-        with self._working():
-            of = await answer_request(self._storage, self.driver, side, Query(request.what, request.of))
-        self.driver.compare(CompareResponse(self.id, request.no, request.what, of))
+        with self._timed():
+            answers = await answer_request(self._storage, self.driver, side, Query(request.what, request.of))
+        self.driver.send_comparison(CompareResponse(self.id, request.no, request.what, answers))

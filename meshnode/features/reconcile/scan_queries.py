@@ -74,21 +74,23 @@ class ComparedTable:
     """Reads the rows of one table, restricted to the given columns."""
 
     def __init__(self, tx: Tx, replicated_table: ReplicatedTable, columns: Sequence[str]) -> None:
+        """Prepare the two ways to read rows' values: by a list of keys, and by a range scan."""
         self._tx = tx
         self.replicated_table = replicated_table
         self._columns = columns
-        names = [column.name for column in replicated_table.key]
-        self._size = len(names)
-        self._kept = None if len(columns) == len(replicated_table.columns) else frozenset(columns)
-        self._defaults = [at for at, name in enumerate(columns) if name in replicated_table.shows_defaults]
-        selected, key = ", ".join(map(quote, [*names, *columns])), ", ".join(map(quote, names))
-        rows = f"SELECT {selected} FROM {replicated_table.quoted} WHERE"  # noqa: S608
-        self._one = "?" if len(names) == 1 else "(" + ", ".join("?" * len(names)) + ")"
-        self._select = f"{rows} {key} IN (" if len(names) == 1 else f"{rows} ({key}) IN (VALUES "
+        key_names = [column.name for column in replicated_table.key]
+        self._key_width = len(key_names)
+        self._column_subset = None if len(columns) == len(replicated_table.columns) else frozenset(columns)
+        self._default_indexes = [at for at, name in enumerate(columns) if name in replicated_table.shows_defaults]
+        selected = ", ".join(map(quote, [*key_names, *columns]))
+        key = ", ".join(map(quote, key_names))
+        select = f"SELECT {selected} FROM {replicated_table.quoted} WHERE"  # noqa: S608
+        self._key_placeholder = "?" if len(key_names) == 1 else "(" + ", ".join("?" * len(key_names)) + ")"
+        self._lookup_sql = f"{select} {key} IN (" if len(key_names) == 1 else f"{select} ({key}) IN (VALUES "
         # Numeric and fixed-length keys sort alike in SQL and as key bytes, which allows a range scan.
-        self._in_order = len(names) == 1
-        self._following = f"{rows} {key} >= ? ORDER BY {key} LIMIT ?"
-        self._key_of = _key_reader(replicated_table)
+        self._try_range_scan = len(key_names) == 1
+        self._range_sql = f"{select} {key} >= ? ORDER BY {key} LIMIT ?"
+        self._decode_key = _key_reader(replicated_table)
 
     def page(self, after: bytes) -> list[ComparedRow]:
         """Return the page of rows after a key, in key-bytes order."""
@@ -106,15 +108,16 @@ class ComparedTable:
         return found[0] if found else None
 
     def _read(self, where: str, *bounds: object) -> list[ComparedRow]:
+        """Read the row states that match an SQL condition, and add each row's values from the table itself."""
         sql = f"SELECT key, state, reason FROM meshnode_rows WHERE table_no = ? AND {where}"  # noqa: S608
         found = self._tx.execute(sql, (self.replicated_table.no, *bounds)).fetchall()
-        shown = self._values([self._key_of(key) for key, _, _ in found])
+        shown = self._values([self._decode_key(key) for key, _, _ in found])
         rows = []
         for (key, _, reason), (tombstone, groups), values in zip(found, self._clocks(found), shown, strict=True):
             # A row without winning writes (`groups`) is deleted, and one with a `reason` is withheld.
             if not groups or reason is not None:
                 values = WITHHELD if groups else ABSENT  # regardless of what the SQL table holds
-            elif self._defaults and values != MISSING:
+            elif self._default_indexes and values != MISSING:
                 values = self._without_defaults(groups, values)
             rows.append(ComparedRow(key, tombstone, groups, values))
         return rows
@@ -127,8 +130,8 @@ class ComparedTable:
             raise CorruptStateError(
                 f"the clocks of rows in the database cannot be read: {error}; {REPAIR_ADVICE}"
             ) from error
-        if self._kept is not None:
-            clocks = [(tombstone, _restricted(groups, self._kept)) for tombstone, groups in clocks]
+        if self._column_subset is not None:
+            clocks = [(tombstone, _restrict_clocks(groups, self._column_subset)) for tombstone, groups in clocks]
         for _, groups in clocks:
             for _, names in groups:
                 names.sort()
@@ -138,37 +141,38 @@ class ComparedTable:
 
     def _without_defaults(self, groups: _Groups, values: tuple[Any, ...]) -> tuple[Any, ...]:
         """Blank the columns that no event wrote, since their defaults may differ between nodes."""
-        won = {name for _, names in groups for name in names}
-        hidden = {at for at in self._defaults if self._columns[at] not in won}
-        return tuple(None if at in hidden else value for at, value in enumerate(values))
+        written = {name for _, names in groups for name in names}
+        unwritten = {at for at in self._default_indexes if self._columns[at] not in written}
+        return tuple(None if at in unwritten else value for at, value in enumerate(values))
 
     def _values(self, keys: Sequence[Any]) -> list[Any]:
         """Return the SQL values for each key, or MISSING."""
-        size = self._size
+        key_width = self._key_width
         # One range scan is faster than lookups, for as long as SQL's order matches that of the encoded keys.
-        if self._in_order and len(keys) > _SHORT and keys[0] is not None:
-            rows = self._tx.execute(self._following, (keys[0], len(keys))).fetchall()
+        if self._try_range_scan and len(keys) > _SHORT and keys[0] is not None:
+            rows = self._tx.execute(self._range_sql, (keys[0], len(keys))).fetchall()
             if [row[0] for row in rows] == keys:
-                return [row[size:] for row in rows]
-            self._in_order = False
+                return [row[key_width:] for row in rows]
+            self._try_range_scan = False
         wanted = [key for key in keys if key is not None]
         if not wanted:
             return [MISSING] * len(keys)
         if len(wanted) > 1:
             # Pad to one of two lengths, so that the prepared statement can be reused.
             wanted += [wanted[-1]] * ((_SHORT if len(wanted) <= _SHORT else PAGE) - len(wanted))
-        sql = self._select + ", ".join([self._one] * len(wanted)) + ")"
-        if size == 1:
+        sql = self._lookup_sql + ", ".join([self._key_placeholder] * len(wanted)) + ")"
+        if key_width == 1:
             shown = {row[0]: row[1:] for row in self._tx.execute(sql, wanted)}
         else:
             shown = {
-                row[:size]: row[size:] for row in self._tx.execute(sql, [value for key in wanted for value in key])
+                row[:key_width]: row[key_width:]
+                for row in self._tx.execute(sql, [value for key in wanted for value in key])
             }
         return [shown.get(key, MISSING) for key in keys]
 
 
-def _restricted(groups: _Groups, kept: Collection[str]) -> _Groups:
-    """Restrict clocks to these columns. The highest upsert always stays, since it marks the row as existing."""
+def _restrict_clocks(groups: _Groups, kept: Collection[str]) -> _Groups:
+    """Restrict clocks to these columns. The first group, the latest upsert, stays: it shows that the row exists."""
     found = [(rank, [name for name in names if name in kept]) for rank, names in groups]
     return [(rank, names) for rank, names in found if names or rank == groups[0][0]]
 
@@ -195,6 +199,7 @@ def encode_clocks(row: ComparedRow) -> bytes:
 
 
 def _presentable(row: ComparedRow) -> ComparedRow:
+    """Replace text that is not valid UTF-8, so that the row can be encoded. A state code has no values to replace."""
     return row if isinstance(row.shown, int) else row._replace(shown=tuple(map(presentable, row.shown)))
 
 

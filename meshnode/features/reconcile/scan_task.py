@@ -29,15 +29,15 @@ class _Cancelled(Exception):
 
 
 class ScanTask:
-    """A scan of the log and the rows. Set `over` to cancel it."""
+    """A scan of the log and the rows. Set `is_cancelled` to cancel it."""
 
     def __init__(self, storage: Storage, scan_lock: asyncio.Semaphore, on_items: OnItems) -> None:
         self._storage = storage
         self._scan_lock = scan_lock
         self._on_items = on_items
-        self.over = False
+        self.is_cancelled = False
 
-    async def side(self, agreement: Agreement, driver: SessionDriver) -> LocalSide:
+    async def run(self, agreement: Agreement, driver: SessionDriver) -> LocalSide:
         """Scan the agreed tables. A node runs one scan at a time."""
         offered = driver.offered.scope
         async with self._scan_lock:
@@ -47,7 +47,7 @@ class ScanTask:
         raise asyncio.CancelledError
 
     def _on_progress(self, items: int) -> None:
-        if self.over:
+        if self.is_cancelled:
             raise _Cancelled
         self._on_items(items)
         time.sleep(YIELD_S)  # releases the GIL, so that the scan does not slow down sync
@@ -60,7 +60,7 @@ async def answer_request(storage: Storage, driver: SessionDriver, side: LocalSid
         count = await storage.write(lambda engine: queue_resend(engine.context, peer, PATH, positions), peer)
         driver.log_grew()
         return (count,)
-    if not query.of and query.what != comparison.TABLES:
+    if not query.of and query.what != comparison.TABLES:  # only the peer was asked anything in this step
         return ()
     snapshot = storage.engine.context.snapshot
     assert snapshot is not None

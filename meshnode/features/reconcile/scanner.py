@@ -85,7 +85,7 @@ class _Sums:
         return RangeTree(self.leaves, self.counts) if any(self.sizes) else RangeTree.empty()
 
 
-class _Order:
+class _SliceIndex:
     """The leaf of each item in scan order, and the index at which each slice starts."""
 
     def __init__(self) -> None:
@@ -110,18 +110,19 @@ class SnapshotScan:
 
     def __init__(self, tx: Tx, agreement: Agreement, on_progress: OnProgress) -> None:
         self.agreement = agreement
-        self._last = meta.read_counter(tx, meta.NEXT_POSITION) - 1
-        self._events, self._positions = _Order(), array("Q")  # of the first event of each slice
-        self._rows = _Order()
-        self._keys: list[tuple[int, bytes]] = []  # table and key of the first row of each slice
+        self._last_position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
+        self._events = _SliceIndex()
+        self._slice_positions = array("Q")  # of the first event of each slice
+        self._rows = _SliceIndex()
+        self._slice_keys: list[tuple[int, bytes]] = []  # table and key of the first row of each slice
         sums = [_Sums(len(agreement.tables)) for _ in SETS]
-        chosen = EventFilter(tx, agreement)
-        self._read_events(tx, chosen, sums[EVENTS], on_progress)
+        event_filter = EventFilter(tx, agreement)
+        self._read_events(tx, event_filter, sums[EVENTS], on_progress)
         for table in range(len(agreement.tables)):
             self._read_rows(tx, table, sums, on_progress)
         self._trees = [each.tree() for each in sums]
         self._totals = tuple(
-            TableTotals(tuple(each.total(at) for each in sums), chosen.above[at], chosen.below[at])
+            TableTotals(tuple(each.total(at) for each in sums), event_filter.above[at], event_filter.below[at])
             for at in range(len(agreement.tables))
         )
 
@@ -138,57 +139,59 @@ class SnapshotScan:
     def items(self, tx: Tx, wanted: Sequence[Range]) -> list[dict[bytes, ItemLocation]]:
         """List the current items of as many leading ranges as fit in one response, and at least one."""
         lists: list[dict[bytes, ItemLocation]] = []
-        marks = {each: bytearray(LEAVES) for each in SETS}
-        owners: dict[tuple[int, int], int] = {}
+        marks = {set_no: bytearray(LEAVES) for set_no in SETS}  # 1 for each leaf of a listed range
+        list_of_leaf: dict[tuple[int, int], int] = {}
         size = 0
-        for each in wanted:
-            size += self._trees[each.set].total(each).size
+        for hash_range in wanted:
+            size += self._trees[hash_range.set].total(hash_range).size
             if lists and size > COMPARED_ITEMS:
                 break
-            for leaf in leaves_of(each):
-                marks[each.set][leaf] = 1
-                owners[each.set, leaf] = len(lists)
+            for leaf in leaves_of(hash_range):
+                marks[hash_range.set][leaf] = 1
+                list_of_leaf[hash_range.set, leaf] = len(lists)
             lists.append({})
-        for item, place in self._marked(tx, marks):
-            of = lists[owners[place.set, leaf_of(item)]]
-            if len(of) < COMPARED_ITEMS:
-                of[item] = place
+        for item, location in self._items_in_leaves(tx, marks):
+            listed = lists[list_of_leaf[location.set, leaf_of(item)]]
+            if len(listed) < COMPARED_ITEMS:
+                listed[item] = location
         return lists
 
-    def _marked(self, tx: Tx, marks: dict[int, bytearray]) -> Iterator[tuple[bytes, ItemLocation]]:
+    def _items_in_leaves(self, tx: Tx, marks: dict[int, bytearray]) -> Iterator[tuple[bytes, ItemLocation]]:
         """Yield the events and rows in the marked leaves. `marks` has one flag per leaf for each set."""
         if any(marks[EVENTS]):
             yield from self._events_in(tx, marks[EVENTS])
         rows = bytearray(one | other for one, other in zip(marks[ROWS], marks[FROZEN], strict=True))
         if any(rows):
             found = self._rows_in(tx, rows)
-            yield from ((item, place) for item, place in found if marks[place.set][leaf_of(item)])
+            yield from ((item, location) for item, location in found if marks[location.set][leaf_of(item)])
 
     # --- events
 
-    def _read_events(self, tx: Tx, chosen: EventFilter, sums: _Sums, on_progress: OnProgress) -> None:
+    def _read_events(self, tx: Tx, event_filter: EventFilter, sums: _Sums, on_progress: OnProgress) -> None:
         """Hash each selected event into its table's totals, and remember where each slice of the log starts."""
         key = self.agreement.key
-        cursor = scan_queries.scan_log(tx, 1, self._last)
+        cursor = scan_queries.scan_log(tx, 1, self._last_position)
         while page := cursor.fetchmany(SLICE):
-            rows, tables = chosen.of(page)
+            rows, tables = event_filter.select(page)
             items = items_of(key, map(bytes_of, rows))
             if len(set(tables)) == 1:
                 sums.add(tables[0], items)
             else:
                 for table in set(tables):
-                    sums.add(table, [item for item, of in zip(items, tables, strict=True) if of == table])
-            self._positions.extend(rows[at][0] for at in self._events.add(items))
+                    sums.add(table, [item for item, its_table in zip(items, tables, strict=True) if its_table == table])
+            self._slice_positions.extend(rows[at][0] for at in self._events.add(items))
             on_progress(len(page))
 
     def _events_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, ItemLocation]]:
         """Find the events of the marked leaves, by hashing again only the slices of the log that have any."""
-        chosen = EventFilter(tx, self.agreement)
+        event_filter = EventFilter(tx, self.agreement)
         for slice_no in self._events.slices(leaves):
             following = slice_no + 1
-            last = self._positions[following] - 1 if following < len(self._positions) else self._last
-            for row in scan_queries.scan_log(tx, self._positions[slice_no], last):
-                table = chosen.table_of(row)
+            last = (
+                self._slice_positions[following] - 1 if following < len(self._slice_positions) else self._last_position
+            )
+            for row in scan_queries.scan_log(tx, self._slice_positions[slice_no], last):
+                table = event_filter.table_of(row)
                 item = item_of(self.agreement.key, bytes_of(row))
                 if table is not None and leaves[leaf_of(item)]:
                     yield item, ItemLocation(EVENTS, table, row[0])
@@ -209,9 +212,11 @@ class SnapshotScan:
                 sums[ROWS].add(table, items)
             else:
                 for set_no in (ROWS, FROZEN):
-                    sums[set_no].add(table, [item for item, of in zip(items, sets, strict=True) if of == set_no])
+                    sums[set_no].add(
+                        table, [item for item, its_set in zip(items, sets, strict=True) if its_set == set_no]
+                    )
             # Index excluded rows too: they may qualify by the time they are listed.
-            self._keys.extend((table, page[at].key) for at in self._rows.add(items))
+            self._slice_keys.extend((table, page[at].key) for at in self._rows.add(items))
             unreported += len(page)
             if unreported >= SLICE:
                 on_progress(unreported)
@@ -222,7 +227,7 @@ class SnapshotScan:
         """Find the rows of the marked leaves, by hashing again only the slices that have any."""
         sources: dict[int, ComparedTable | None] = {}
         for slice_no in self._rows.slices(leaves):
-            table, first = self._keys[slice_no]
+            table, first = self._slice_keys[slice_no]
             if table not in sources:
                 sources[table] = open_table(tx, self.agreement, table)
             source = sources[table]
@@ -237,8 +242,11 @@ class SnapshotScan:
 
     def _end_of(self, slice_no: int) -> bytes | None:
         """Return the first key of the next slice, or None at the end of the table."""
-        following = self._keys[slice_no + 1 : slice_no + 2]
-        return following[0][1] if following and following[0][0] == self._keys[slice_no][0] else None
+        if slice_no + 1 >= len(self._slice_keys):
+            return None
+        table, _ = self._slice_keys[slice_no]
+        next_table, next_key = self._slice_keys[slice_no + 1]
+        return next_key if next_table == table else None
 
 
 class EventFilter:
@@ -255,12 +263,13 @@ class EventFilter:
 
     def table_of(self, row: LoggedRow) -> int | None:
         """Return the index of the event's table in the agreement, or None if the event is excluded."""
-        table = self._tables.get(row[1])
+        _, table_no, physical, logical, _ = row
+        table = self._tables.get(table_no)
         if table is None:
             return None
-        physical, logical = row[2], row[3]
-        if type(physical) is not int or type(logical) is not int:
+        if type(physical) is not int or type(logical) is not int:  # too large for an SQLite integer
             physical, logical = from_sql(physical), from_sql(logical)
+        # Comparing `physical` alone first avoids building a tuple for most events.
         if physical >= self._bound.physical and (physical, logical) > self._bound:
             self.above[table] += 1
             return None
@@ -269,18 +278,21 @@ class EventFilter:
             return None
         return table
 
-    def of(self, page: Sequence[LoggedRow]) -> tuple[Sequence[LoggedRow], list[int]]:
+    def select(self, page: Sequence[LoggedRow]) -> tuple[Sequence[LoggedRow], list[int]]:
         """Return a page's selected events and the table of each."""
-        whole = self._whole(page)
-        if whole is not None:
-            return page, [whole] * len(page)
+        single_table = self._single_table(page)
+        if single_table is not None:
+            return page, [single_table] * len(page)
         found = [(row, table) for row in page if (table := self.table_of(row)) is not None]
         return [row for row, _ in found], [table for _, table in found]
 
-    def _whole(self, page: Sequence[LoggedRow]) -> int | None:
-        """Return the table if the whole page clearly belongs to it and is selected, or None. A fast path."""
-        numbers = {row[1] for row in page}
-        physicals = [row[2] for row in page if type(row[2]) is int]
+    def _single_table(self, page: Sequence[LoggedRow]) -> int | None:
+        """Return the table index if all of a page's events are in one table and between its horizon and the bound.
+
+        This fast path saves checking each event. It returns None for any other page.
+        """
+        numbers = {table_no for _, table_no, _, _, _ in page}
+        physicals = [physical for _, _, physical, _, _ in page if type(physical) is int]
         table = self._tables.get(numbers.pop()) if len(numbers) == 1 else None
         if table is None or len(physicals) < len(page):
             return None

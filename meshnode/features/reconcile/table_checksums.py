@@ -7,7 +7,6 @@ it cannot show it as stored, for example because of a UNIQUE constraint.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from operator import xor
 from typing import NamedTuple
 
 from meshnode.codec.digest import blake3_256
@@ -52,7 +51,7 @@ def compared_tables(tx: Tx, offered: Scope) -> list[tuple[TableEntry, Replicated
     replicated, columns = ReplicatedTables(tx, offered), 0
     found: list[tuple[TableEntry, ReplicatedTable]] = []
     for entry, table in queries.registered_tables(tx):
-        if not isinstance(table, str) and replicated.whole(entry):
+        if not isinstance(table, str) and replicated.is_fully_replicated(entry):
             columns += len(table.columns)
             if columns > COMPARED_COLUMNS or len(found) == COMPARED_TABLES:
                 break
@@ -64,15 +63,15 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
     """Return the checksums of the compared tables. `stale_files` has the numbers of the files that are not current."""
     tables = compared_tables(tx, offered)
     file_of = dict(tx.execute("SELECT table_no, file_no FROM meshnode_file_tables").fetchall())
-    intact = {table.no: entry for entry, table in tables if not _is_erased(tx, entry)}
-    shapes = {
-        file.no: _file_shape(tx, file, [intact.get(no) for no in file_of if file_of[no] == file.no])
+    not_erased = {table.no: entry for entry, table in tables if not _is_erased(tx, entry)}
+    file_shapes = {
+        file.no: _file_shape(tx, file, [not_erased.get(no) for no in file_of if file_of[no] == file.no])
         for file in adopted_files.read_all(tx)
     }
     summaries = []
     for entry, table in tables:
         stored = row_checksums.read(tx, table.no)
-        shape = shapes.get(file_of.get(table.no, 0))
+        file_shape = file_shapes.get(file_of.get(table.no, 0))
         columns = (Checksum(_column_shape(each), stored.columns.get(name, 0)) for name, each in table.columns.items())
         summaries.append(
             TableChecksums(
@@ -80,9 +79,9 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
                 entry.name,
                 rows=Checksum(key_shape(table), stored.rows),
                 columns=tuple(columns),
-                hidden=None if shape is None else Checksum(shape, _hidden_checksum(tx, table.no)),
+                hidden=None if file_shape is None else Checksum(file_shape, _hidden_checksum(tx, table.no)),
                 current=file_of.get(table.no) not in stale_files,
-                erased=table.no not in intact,
+                erased=table.no not in not_erased,
                 has_horizon=entry.horizon != ZERO,
             )
         )
@@ -103,7 +102,8 @@ def difference(ours: TableChecksums, theirs: TableChecksums) -> ChecksumDifferen
     if ours.rows.shape != theirs.rows.shape:
         return None
     here, there = comparable(ours, theirs), comparable(theirs, ours)
-    columns = tuple(filter(None, map(xor, here.columns, there.columns)))
+    # A write that both sides apply cancels out in the XOR, so the same difference can be recognized again.
+    columns = tuple(one ^ other for one, other in zip(here.columns, there.columns, strict=False) if one != other)
     found = ChecksumDifference(here.rows ^ there.rows, columns, here.hidden ^ there.hidden)
     return found if any(found) else None
 
@@ -119,11 +119,13 @@ def _column_shape(column: Column) -> bytes:
 
 
 def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) -> bytes | None:
-    """Return a digest of what decides which rows a file hides, or None if other files may rightly hide other rows.
+    """Hash an adopted file's NOT NULL, UNIQUE and foreign key constraints, which decide the rows that it hides.
 
-    `tables` has None for each of the file's tables that may differ between the devices.
+    Return None if two devices may hide different rows despite equal constraints: a table is not compared or has erased
+    rows (None in `tables`), its definition is unknown, or the application's versions differ.
     """
-    site, described = meta.read_bytes(tx, meta.SITE), dict[str, object]()
+    site = meta.read_bytes(tx, meta.SITE)
+    described: dict[str, object] = {}
     for entry in tables:
         defined = entry and schema_records.definition_by(tx, site, entry.schema, entry.name)
         if not defined or defined.file is None:

@@ -22,6 +22,7 @@ from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.wire.comparison import ColumnDescriptor, TableDescriptor, shape_digest
 
 _FIRST_GENERATION: Final = 1  # the policy has never changed
+_COLUMN_OVERHEAD: Final = 12  # encoded size of a column without its name
 _TABLE_OVERHEAD: Final = 64  # encoded size of a descriptor without its names
 
 
@@ -41,7 +42,7 @@ class ReplicatedTables:
         self._policy = policies.read(tx)
         self._offered = offered
 
-    def whole(self, entry: TableEntry) -> bool:
+    def is_fully_replicated(self, entry: TableEntry) -> bool:
         """Return whether every event of the table is both accepted and sent."""
         return (
             not entry.reserved
@@ -63,7 +64,7 @@ def advertise_tables(
         entries = [numbers.named(tx, *only)]
         if entries[0].no is None:
             raise NotFoundError(f"unknown table {entries[0].text!r}: see `meshnode table list`")
-        if not replicated.whole(entries[0]):
+        if not replicated.is_fully_replicated(entries[0]):
             raise UsageError(
                 f"cannot compare table {entries[0].text!r}: it is not fully replicated between the two devices, "
                 "because of its class, the scope or the replay budget"
@@ -71,15 +72,19 @@ def advertise_tables(
     else:
         known = {(each.schema, each.name): each for each in numbers.known(tx)}
         known.update({name: numbers.entry(tx, *name) for name in named if name not in known})
-        entries = [each for each in known.values() if replicated.whole(each)]
-    descriptors = _fitting([_describe(tx, each) for each in entries])
+        entries = [each for each in known.values() if replicated.is_fully_replicated(each)]
+    descriptors = _tables_that_fit([_describe(tx, each) for each in entries])
     return AdvertisedTables(meta.read_clock(tx), _is_thinned(tx), descriptors, len(entries) - len(descriptors))
 
 
 def accepted_tables(tx: Tx, offered: Scope, theirs: Sequence[TableDescriptor]) -> list[int]:
     """Return the indexes of the peer's tables that this side will compare. Unknown tables count as empty."""
     replicated, numbers = ReplicatedTables(tx, offered), TableNumbers()
-    return [at for at, each in enumerate(theirs) if replicated.whole(numbers.entry(tx, each.schema, each.name))]
+    return [
+        at
+        for at, each in enumerate(theirs)
+        if replicated.is_fully_replicated(numbers.entry(tx, each.schema, each.name))
+    ]
 
 
 def _describe(tx: Tx, entry: TableEntry) -> TableDescriptor:
@@ -101,13 +106,13 @@ def key_shape(replicated_table: ReplicatedTable) -> bytes:
     return shape_digest([replicated_table.rowid_key, *columns])
 
 
-def _fitting(descriptors: Sequence[TableDescriptor]) -> tuple[TableDescriptor, ...]:
+def _tables_that_fit(descriptors: Sequence[TableDescriptor]) -> tuple[TableDescriptor, ...]:
     """Truncate to one frame, preferring tables that exist in SQL."""
     kept: list[TableDescriptor] = []
     size = columns = 0
     for each in sorted(descriptors, key=lambda table: not table.key):
         names = (each.schema, each.name, *(column.name for column in each.columns))
-        size += sum(len(name.encode()) for name in names) + _TABLE_OVERHEAD + 12 * len(each.columns)
+        size += sum(len(name.encode()) for name in names) + _TABLE_OVERHEAD + _COLUMN_OVERHEAD * len(each.columns)
         columns += len(each.columns)
         if size > COMPARED_BYTES or columns > COMPARED_COLUMNS or len(kept) == COMPARED_TABLES:
             break

@@ -46,7 +46,7 @@ TRIES: Final = 4  # connections tried; duplicate connections to a peer are resol
 RELINK_S: Final = 5.0  # how long to wait for a replacement connection
 REPAIR_S: Final = 30.0  # how long to wait for resent events
 PROGRESS_S: Final = 0.2  # interval between progress reports
-LOOK_S: Final = 0.5  # polling interval in the absence of change notifications
+POLL_S: Final = 0.5  # polling interval in the absence of change notifications
 
 ProgressCallback = Callable[[VerifyProgress], None]
 
@@ -61,7 +61,7 @@ class Verification:
         site: bytes,
         name: str,
         only: tuple[str, str] | None,
-        tell: ProgressCallback,
+        on_progress: ProgressCallback,
     ) -> None:
         assert isinstance(network.comparisons, ComparisonCoordinator)
         self._comparisons = network.comparisons
@@ -70,7 +70,7 @@ class Verification:
         self._site = site
         self._name = name
         self._only = only
-        self._on_progress = tell
+        self._on_progress = on_progress
 
     async def run(self, *, repair: bool) -> VerifyReport:
         """Compare. With `repair`, exchange the missing events and compare again."""
@@ -84,26 +84,26 @@ class Verification:
 
     async def _with_retries(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
         """Retry if the connection was replaced, as happens when both sides dial at once."""
-        for left in reversed(range(TRIES)):
+        for tries_left in reversed(range(TRIES)):
             driver = self._network.driver_to(self._site)
             try:
-                return await self._once(repair=repair)
+                return await self._compare_once(repair=repair)
             except TransportError:
-                replaced = driver is not None and driver.link.closed and await self._linked_again()
-                if not left or not replaced:
+                replaced = driver is not None and driver.link.closed and await self._wait_for_reconnect()
+                if not tries_left or not replaced:
                     raise
         raise AssertionError("the last try returns or raises")
 
-    async def _linked_again(self) -> bool:
+    async def _wait_for_reconnect(self) -> bool:
         """Wait briefly for a new connection to the peer, and return whether there is one."""
         loop = asyncio.get_running_loop()
         end = loop.time() + RELINK_S
         while self._network.driver_to(self._site) is None and loop.time() < end:
             change = self._storage.changed.listen()
-            await ChangeNotifier.wait(change, LOOK_S)
+            await ChangeNotifier.wait(change, POLL_S)
         return self._network.driver_to(self._site) is not None
 
-    async def _once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
+    async def _compare_once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
         """Return the report, and the number of events resent by this side and by the peer."""
         driver = self._network.driver_to(self._site)
         if driver is None:
@@ -117,7 +117,7 @@ class Verification:
             self._on_progress(VerifyProgress(state="waiting"))
             outcome = await initiator.run()
             self._on_progress(VerifyProgress(state="comparing", items=progress.items))
-            found = classify_differences(outcome.narrowed, outcome.agreement)
+            found = classify_differences(outcome.search, outcome.agreement)
             report = _report(self._site, self._name, outcome, found)
             ours, theirs = found.missing
             if not repair or not (ours or theirs):
@@ -139,9 +139,9 @@ def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:
 class _Progress:
     """Forwards throttled progress from the scanning thread to the event loop."""
 
-    def __init__(self, tell: ProgressCallback) -> None:
+    def __init__(self, on_progress: ProgressCallback) -> None:
         self.items = 0
-        self._on_progress = tell
+        self._on_progress = on_progress
         self._loop = asyncio.get_running_loop()
         self._next = 0.0
 
@@ -158,21 +158,21 @@ class _Progress:
 
 async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Outcome, found: Divergence) -> None:
     """Resend missing events in both directions, and wait up to `REPAIR_S` for them to arrive."""
-    narrowed, peer = outcome.narrowed, initiator.driver.peer
-    narrowed.request_resend(*found.missing)
-    await initiator.narrow(narrowed, outcome.agreement)
-    wanted = [name for name in map(narrowed.theirs.names.get, found.missing[1]) if isinstance(name, EventName)]
+    search, peer = outcome.search, initiator.driver.peer
+    search.request_resend(*found.missing)
+    await initiator.run_search(search, outcome.agreement)
+    wanted = [name for name in map(search.theirs.names.get, found.missing[1]) if isinstance(name, EventName)]
 
     def settled(tx: Tx) -> bool:
         """Return whether the peer has acknowledged all that we resent, and all that it resent is in our log."""
         sites = SiteNumbers()
         stream = Stream(peer, sites.find(tx, peer) or 0, PATH)
-        here = (
+        arrived = (
             (number := sites.find(tx, each.site)) is not None and event_log.contains(tx, number, each.hlc, each.id)
             for each in wanted
         )
         staged = tx.execute("SELECT 1 FROM meshnode_staged WHERE site_no = ? AND path = ? LIMIT 1", stream.key)
-        return reoffers_of(tx, stream)[0] == 0 and staged.fetchone() is None and all(here)
+        return reoffers_of(tx, stream)[0] == 0 and staged.fetchone() is None and all(arrived)
 
     loop = asyncio.get_running_loop()
     end = loop.time() + REPAIR_S
@@ -181,55 +181,58 @@ async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Out
         left = end - loop.time()
         if await storage.read(settled) or left <= 0:
             return
-        await ChangeNotifier.wait(change, min(left, LOOK_S))
+        await ChangeNotifier.wait(change, min(left, POLL_S))
 
 
 # --- the report
 
 
 def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> VerifyReport:
-    narrowed, agreement = outcome.narrowed, outcome.agreement
+    search, agreement = outcome.search, outcome.agreement
     counts = Counter(each.kind.text for each in found.differences)
-    if found.moved:
+    if found.moved:  # items that changed during the comparison count as still in transit
         counts[DifferenceKind.PENDING.text] += found.moved
     tables = [
-        _table(*pair, own, theirs)
-        for pair, own, theirs in zip(outcome.pairs, narrowed.own_totals, narrowed.their_totals, strict=True)
+        _table_view(*pair, own, theirs)
+        for pair, own, theirs in zip(outcome.pairs, search.own_totals, search.their_totals, strict=True)
     ]
-    texts = [table_text(each.schema, each.name) for each in agreement.tables]
-    refused = [
+    table_names = [table_text(each.schema, each.name) for each in agreement.tables]
+    excluded = [
         ComparedTableView(
             table=table_text(schema, name),
             compared=False,
             kind=DifferenceKind.POLICY.text,
             note=f"not fully replicated {'here' if here else 'there'}",
         )
-        for schema, name, here in outcome.refused
+        for schema, name, here in outcome.excluded
     ]
     return VerifyReport(
         site=site_text(site),
         short=short_text(site),
         name=name,
         up_to=(agreement.bound.physical, agreement.bound.logical),
-        equal=not counts and not narrowed.left_out,
-        fault=bool(counts[DifferenceKind.FAULT.text] or narrowed.left_out),
+        equal=not counts and not search.left_out,
+        fault=bool(counts[DifferenceKind.FAULT.text] or search.left_out),
         counts={kind: number for kind, number in counts.items() if number},
-        rows=[_row(each, texts) for each in found.differences[:ROWS_NAMED]],
+        rows=[_row_view(each, table_names) for each in found.differences[:ROWS_NAMED]],
         rows_more=max(len(found.differences) - ROWS_NAMED, 0),
-        unnamed=narrowed.left_out,
-        tables=[*tables, *refused],
+        unnamed=search.left_out,
+        tables=[*tables, *excluded],
         tables_more=outcome.own.more,
-        exchanges=narrowed.steps,
+        exchanges=search.steps,
     )
 
 
-def _table(own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, there: TableTotals) -> ComparedTableView:
+def _table_view(
+    own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, there: TableTotals
+) -> ComparedTableView:
+    """Summarize one table's counts on both sides, with a note if its definition or its horizon differs."""
     note, kind = schema_note(own, theirs), ""
     if note and (own.key or theirs.key):
         kind = DifferenceKind.SCHEMA.text
     if own.horizon != theirs.horizon:
         kind = kind or DifferenceKind.HORIZON.text
-        note = "; ".join(filter(None, [note, _horizons(own.horizon, theirs.horizon)]))
+        note = "; ".join(filter(None, [note, _describe_horizons(own.horizon, theirs.horizon)]))
     rows_here, rows_there = (
         sum(each.sets[at].size for at in (comparison.ROWS, comparison.FROZEN)) for each in (here, there)
     )
@@ -250,7 +253,7 @@ def _table(own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, the
     )
 
 
-def _horizons(own: Hlc, theirs: Hlc) -> str:
+def _describe_horizons(own: Hlc, theirs: Hlc) -> str:
     here, there = (
         f"horizon {where} {clock_text(each)}" if any(each) else f"no horizon {where}"
         for each, where in ((own, "here"), (theirs, "there"))
@@ -258,13 +261,13 @@ def _horizons(own: Hlc, theirs: Hlc) -> str:
     return f"{here}, {there}"
 
 
-def _row(each: DifferingRow, texts: Sequence[str]) -> ComparedRowView:
-    events = [("here", event) for event in each.ours] + [("there", event) for event in each.theirs]
+def _row_view(row: DifferingRow, table_names: Sequence[str]) -> ComparedRowView:
+    events = [("here", event) for event in row.ours] + [("there", event) for event in row.theirs]
     return ComparedRowView(
-        table=texts[each.table],
-        key=_key(each.key),
-        kind=each.kind.text,
-        what=each.what,
+        table=table_names[row.table],
+        key=_decode_key(row.key),
+        kind=row.kind.text,
+        what=row.what,
         events=[
             ComparedEvent(
                 id=event.id.hex(),
@@ -280,7 +283,7 @@ def _row(each: DifferingRow, texts: Sequence[str]) -> ComparedRowView:
     )
 
 
-def _key(key_bytes: bytes) -> Values | None:
+def _decode_key(key_bytes: bytes) -> Values | None:
     """Decode untrusted key bytes, or return None if they are invalid."""
     try:
         key = cbor.decode_untrusted(key_bytes)

@@ -37,8 +37,8 @@ class RowComparison(NamedTuple):
 class ComparisonHandler(Protocol):
     """Compares this node with members, by range-based set reconciliation and by checksums (profile §15, §26)."""
 
-    def start(self, live: Callable[[], Sequence[SessionDriver]]) -> None:
-        """Start the background work. `live` returns the current connections."""
+    def start(self, open_drivers: Callable[[], Sequence[SessionDriver]]) -> None:
+        """Start the background work. `open_drivers` returns the current connections."""
 
     async def compare_rows(self, driver: SessionDriver) -> RowComparison:
         """Compare checksums with a peer once, and take the next step in repairing a difference."""

@@ -18,28 +18,28 @@ class HistoryRecovery:
         self._until = 0.0
 
     @property
-    def awaited(self) -> bool:
+    def is_waiting(self) -> bool:
         """Whether an answer is outstanding and the timeout has not expired."""
         return bool(self._asked) and self._now_s() < self._until
 
-    def claimed(self, peer: bytes) -> None:
+    def on_claim(self, peer: bytes) -> None:
         """Start waiting for a peer that claims to have newer events from this site.
 
         Each peer can cause only one bounded wait per run, because it may be lying or may never answer.
         """
         if peer not in self._claimed_by:
             self._claimed_by.add(peer)
-            self.ask(peer)
+            self.wait_for(peer)
 
-    def ask(self, *peers: bytes) -> None:
+    def wait_for(self, *peers: bytes) -> None:
         """Wait for these peers and restart the timeout."""
         self._asked.update(peers)
         self._until = self._now_s() + RECOVERY_S
 
-    def answered(self) -> None:
+    def on_answer(self) -> None:
         """Stop waiting. One peer's answer is sufficient."""
         self._asked.clear()
 
-    def left(self, peer: bytes) -> None:
+    def on_disconnect(self, peer: bytes) -> None:
         """Stop waiting for a peer that disconnected."""
         self._asked.discard(peer)

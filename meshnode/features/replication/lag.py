@@ -2,8 +2,8 @@
 
 No I/O. The comparison fails closed: a peer that reported no watermark for a group counts as lacking all of it.
 
-A *group* is one author's events in one table. `applied` has this node's watermarks, and `told` those that a peer
-reported. `wants` says whether the peer replicates a table, and `takes` whether this node does.
+A *group* is one author's events in one table. `applied` has this node's watermarks, and `reported` those that a peer
+sent. `wants` says whether the peer replicates a table, and `accepts` whether this node does.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ class GroupDifference(NamedTuple):
     group: GroupName
     side: str  # whether the peer is BEHIND or AHEAD
     applied: Hlc | None
-    told: PeerWatermark | None
+    reported: PeerWatermark | None
 
     @property
     def gap_ms(self) -> int | None:
         """The difference in physical time, or None if either side has no watermark."""
-        if self.applied is None or self.told is None:
+        if self.applied is None or self.reported is None:
             return None
-        return abs(self.applied.physical - self.told.hlc.physical)
+        return abs(self.applied.physical - self.reported.hlc.physical)
 
 
 class PeerGroups(msgspec.Struct, frozen=True):
@@ -56,66 +56,69 @@ class PeerGroups(msgspec.Struct, frozen=True):
 
 def peer_groups(
     applied: Mapping[GroupName, Hlc],
-    told: Mapping[GroupName, PeerWatermark],
+    reported: Mapping[GroupName, PeerWatermark],
     wants: Allows,
-    takes: Allows,
+    accepts: Allows,
     name_of: _Names,
 ) -> PeerGroups:
-    """Compare a peer's watermarks (`told`) with ours (`applied`), in the tables that each side replicates."""
-    behind, ahead = list(_behind(applied, told, wants)), list(_ahead(applied, told, takes))
-    largest = [each for side in (behind, ahead) for each in nsmallest(GROUPS_SHOWN // 2, side, _order)]
+    """Compare a peer's watermarks (`reported`) with ours (`applied`), in the tables that each side replicates."""
+    behind, ahead = list(_behind(applied, reported, wants)), list(_ahead(applied, reported, accepts))
+    largest = [each for side in (behind, ahead) for each in nsmallest(GROUPS_SHOWN // 2, side, _by_largest_gap)]
     return PeerGroups(
         behind=len(behind),
         ahead=len(ahead),
-        told_ms=max((each.told_ms for each in told.values()), default=None),
-        shown=tuple(_group_view(each, name_of) for each in sorted(largest, key=_order)),
+        told_ms=max((each.told_ms for each in reported.values()), default=None),
+        shown=tuple(_group_view(each, name_of) for each in sorted(largest, key=_by_largest_gap)),
     )
 
 
 def lagging_views(
-    here: Iterable[StalledGroup],
+    stalled: Iterable[StalledGroup],
     applied: Mapping[GroupName, Hlc],
-    told: Mapping[bytes, Mapping[GroupName, PeerWatermark]],
-    takes: Allows,
+    reported: Mapping[bytes, Mapping[GroupName, PeerWatermark]],
+    accepts: Allows,
     name_of: _Names,
 ) -> list[LaggingView]:
     """List the groups that are stalled locally or behind a peer's watermark, largest gap first.
 
     A table that this node does not replicate in full is never reported as missing events.
     """
-    views = {each.group: _lagging_view(each, name_of) for each in here if each.reason != HOLE or takes(*each.group[1:])}
-    best: dict[GroupName, tuple[Hlc, bytes]] = {}
-    for peer, marks in told.items():
+    views = {
+        each.group: _lagging_view(each, name_of) for each in stalled if each.reason != HOLE or accepts(*each.group[1:])
+    }
+    # For each other group that a peer has more of: the highest reported watermark, and the peer that sent it.
+    highest: dict[GroupName, tuple[Hlc, bytes]] = {}
+    for peer, marks in reported.items():
         for group, mark in marks.items():
-            if mark.hlc > applied.get(group, ZERO) and group not in views and takes(*group[1:]):
-                best[group] = max(best.get(group, (ZERO, b"")), (mark.hlc, peer))
-    for group, (known, peer) in best.items():
+            if mark.hlc > applied.get(group, ZERO) and group not in views and accepts(*group[1:]):
+                highest[group] = max(highest.get(group, (ZERO, b"")), (mark.hlc, peer))
+    for group, (known, peer) in highest.items():
         lagging = StalledGroup(group, applied.get(group, ZERO), known, MISSING)
         views[group] = _lagging_view(lagging, name_of, told_by=name_of(peer))
     return sorted(views.values(), key=lambda view: (*_largest_first(view.gap_ms), view.table, view.site))
 
 
 def _behind(
-    applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark], wants: Allows
+    applied: Mapping[GroupName, Hlc], reported: Mapping[GroupName, PeerWatermark], wants: Allows
 ) -> Iterable[GroupDifference]:
     """Yield the groups in which the peer lacks events that this node has."""
     for group, hlc in applied.items():
-        mark = told.get(group)
+        mark = reported.get(group)
         if (mark is None or mark.hlc < hlc) and wants(*group[1:]):
             yield GroupDifference(group, BEHIND, hlc, mark)
 
 
 def _ahead(
-    applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark], takes: Allows
+    applied: Mapping[GroupName, Hlc], reported: Mapping[GroupName, PeerWatermark], accepts: Allows
 ) -> Iterable[GroupDifference]:
     """Yield the groups in which the peer has events that this node lacks."""
-    for group, mark in told.items():
+    for group, mark in reported.items():
         ours = applied.get(group)
-        if (ours is None or ours < mark.hlc) and takes(*group[1:]):
+        if (ours is None or ours < mark.hlc) and accepts(*group[1:]):
             yield GroupDifference(group, AHEAD, ours, mark)
 
 
-def _order(difference: GroupDifference) -> tuple[int, int, GroupName]:
+def _by_largest_gap(difference: GroupDifference) -> tuple[int, int, GroupName]:
     return (*_largest_first(difference.gap_ms), difference.group)
 
 
@@ -125,30 +128,31 @@ def _largest_first(gap_ms: int | None) -> tuple[int, int]:
 
 
 def _group_view(difference: GroupDifference, name_of: _Names) -> GroupView:
-    (site, schema, table), told = difference.group, difference.told
+    site, schema, table = difference.group
+    reported = difference.reported
     return GroupView(
         site=site_text(site),
         name=name_of(site),
         table=table_text(schema, table),
         side=difference.side,
         applied=None if difference.applied is None else (*difference.applied,),
-        told=None if told is None else (*told.hlc,),
+        told=None if reported is None else (*reported.hlc,),
         gap_ms=difference.gap_ms,
-        told_ms=None if told is None else told.told_ms,
+        told_ms=None if reported is None else reported.told_ms,
     )
 
 
 def _lagging_view(lagging: StalledGroup, name_of: _Names, told_by: str = "") -> LaggingView:
     site, schema, table = lagging.group
-    nothing = lagging.applied == ZERO
+    has_no_events = lagging.applied == ZERO
     return LaggingView(
         site=site_text(site),
         name=name_of(site),
         table=table_text(schema, table),
         reason=lagging.reason,
-        applied=None if nothing else (*lagging.applied,),
+        applied=None if has_no_events else (*lagging.applied,),
         known=(*lagging.known,),
-        gap_ms=None if nothing else max(lagging.known.physical - lagging.applied.physical, 0),
+        gap_ms=None if has_no_events else max(lagging.known.physical - lagging.applied.physical, 0),
         events=lagging.events,
         told_by=told_by,
     )

@@ -39,7 +39,8 @@ async def listen(transports: Transports, settings: NetworkSettings, iroh_port: i
 
 def publish_address(endpoint: IrohEndpoint | None, directory: IrohDirectory) -> IrohAddress | None:
     """Publish and return the endpoint's address. The last relay is kept while iroh has none, as when offline."""
-    address, last = None if endpoint is None else endpoint.socket.address, directory.last_own_address
+    address = None if endpoint is None else endpoint.socket.address
+    last = directory.last_own_address
     if endpoint is not None and address is not None and not address.relay:
         address = replace(address, relay=endpoint.socket.likely_relay("" if last is None else last.relay))
     directory.publish(address)
@@ -60,7 +61,8 @@ async def _listen_quic(transports: Transports, settings: NetworkSettings) -> str
         await transports.listen_quic(host, settings.config.port)
     except TransportError as error:
         cause = error.__cause__
-        if settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
+        is_port_taken = isinstance(cause, OSError) and cause.errno == errno.EADDRINUSE
+        if settings.port_asked or not is_port_taken:  # a port that the caller chose is never replaced
             raise
         await transports.listen_quic(host, 0)
         return f"{error}: listening on another port until the next start"

@@ -54,7 +54,8 @@ class Mesh:
     def detach(self) -> Network | None:
         """Go offline, and return the network for the caller to stop."""
         self._last_states = {site: replace(state, linked=False) for site, state in self.peer_states.items()}
-        network, self.network, self._runtime.peers = self.network, None, Offline()
+        network, self.network = self.network, None
+        self._runtime.peers = Offline()
         return network
 
     def may_have_unread_files(self, site: str) -> bool:
@@ -93,7 +94,7 @@ class Mesh:
     @property
     def peer_states(self) -> Mapping[bytes, PeerState]:
         """The last known state of each peer. Get it on the event loop; any thread may use the result."""
-        return self._last_states if self.network is None else self.network.heard
+        return self._last_states if self.network is None else self.network.peer_states
 
     def snapshot(self, tx: Tx, states: Mapping[bytes, PeerState]) -> MeshSnapshot:
         own = meta.read_bytes(tx, meta.SITE)

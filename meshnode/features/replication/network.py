@@ -7,12 +7,12 @@ received events. A connection passes through these callbacks, all on the event l
 |-------------------|-------------------------------|-----------------------------------------------------------------|
 | `_admit`          | The peer has proved its key   | Classifies it as a member, unknown, retired or refused          |
 | `_on_link`        | The link is open              | Starts pairing, notifies a retired device, or creates a driver  |
-| `_started`        | The driver starts             | Waits for the jobs of the peer's previous link                  |
+| `_on_start`       | The driver starts             | Waits for the jobs of the peer's previous link                  |
 | `_on_hello`       | The peer's hello has arrived  | Starts the exchange of reports, blobs and iroh addresses        |
 | `_on_commit`      | Its frames are on disk        | Wakes the other sessions, and follows membership changes        |
 | `_on_session_end` | The link has closed           | Informs discovery, and acts on the peer's close code            |
 
-A driver's store jobs can outlast its link, so it stays in `_leaving` until they have finished.
+A driver's store jobs can outlast its link, so it stays in `_closing` until they have finished.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from meshnode.features.replication.history_recovery import HistoryRecovery
 from meshnode.features.replication.listeners import follow_address, listen, publish_address
 from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.retirement_notification import RetirementNotifier
-from meshnode.features.replication.session_driver import DriverHooks, SessionDriver, SessionEnd, live_peer_state
+from meshnode.features.replication.session_driver import DriverHooks, SessionDriver, SessionEnd, updated_peer_state
 from meshnode.home.config import Config
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
@@ -94,9 +94,9 @@ class Network:
         self._reports = ReportExchange(storage, lambda: self.publishing)
         self._blobs = BlobExchange(storage)
         self._drivers: dict[Link, SessionDriver] = {}
-        self._leaving: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
+        self._closing: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
         self._peer_states: dict[bytes, PeerState] = {}
-        self._met: set[bytes] = set()  # sites that know this node and need no introduction
+        self._known_to: set[bytes] = set()  # sites that know this node and need no introduction
         self._unknown_to: set[bytes] = set()  # sites that refused us as a non-member, as they may after a restore
         self._introduction: tuple[bytes, ...] = ()  # the records that prove our membership to a peer that lacks them
         self._pairing_until = 0  # Unix ms until which pairing connections are accepted
@@ -106,17 +106,17 @@ class Network:
         self._clock = ClockMonitor(storage, self.clock_changed)
         self._background = BackgroundTasks()
         self._spawn = self._background.spawn
-        self._finder = PeerDiscovery(
+        self._discovery = PeerDiscovery(
             settings,
             self._boot,
             key_of=lambda site: self._membership.key_of(site),
             dial=storage.meter.counted(self._dial),
-            on_worked=self._dial_worked,
+            on_worked=self._save_address,
             on_failed=self._dial_failed,
             on_notice=self._notice,
             on_over=lambda kind: self._spawn(self._end_notice(kind)),
         )
-        self._iroh_directory = IrohDirectory(settings, storage, self._finder.plans.set_iroh_address)
+        self._iroh_directory = IrohDirectory(settings, storage, self._discovery.plans.set_iroh_address)
         self._transports = Transports(
             EndpointIdentity.create(settings.mesh_id, settings.key, wall_ms()),
             EndpointConfig(live_links=settings.config.max_links, yields=True),
@@ -132,25 +132,30 @@ class Network:
         """Start listening, announcing and dialing. Raises TransportError, with nothing started, if binding fails."""
         await self._iroh_directory.load()
         await self._listen()
-        self._met, addresses, self._pairing_until = await self._storage.read(
+        self._known_to, addresses, self._pairing_until = await self._storage.read(
             lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
         )
         await self.membership_changed()
         self._spawn(self._reports.run())
         self._blobs.start()
         self._spawn(self._iroh_directory.run())
-        self._finder.start(self._transports, self._members(), addresses)
+        self._discovery.start(self._transports, self._members(), addresses)
         self._spawn(self._clock.run())
-        self.comparisons.start(self.live)
+        self.comparisons.start(self.open_drivers)
 
     async def _listen(self) -> None:
+        """Bind the transports, publish the iroh address, and keep the notice about a taken port up to date."""
         iroh_port = await self._storage.read(iroh_records.read_port)
-        taken = await listen(self._transports, self.settings, iroh_port)
-        await (self.record_notice(PORT_TAKEN, None, taken) if taken else self._end_notice(PORT_TAKEN))
+        port_notice = await listen(self._transports, self.settings, iroh_port)
+        if port_notice:
+            await self.record_notice(PORT_TAKEN, None, port_notice)
+        else:
+            await self._end_notice(PORT_TAKEN)
         iroh = self._transports.iroh
         publish_address(iroh, self._iroh_directory)
         if iroh is not None:
             self._spawn(follow_address(iroh, self._iroh_directory))
+            # QUIC has the configured port, so iroh chose another. Keep it, because members will dial it again.
             if self._transports.quic is not None and iroh.port != iroh_port:
                 await self._storage.transact(lambda _context, tx: iroh_records.save_port(tx, iroh.port))
 
@@ -166,9 +171,9 @@ class Network:
         await self._iroh_directory.flush()
         for driver in list(self._drivers.values()):
             driver.send_bye(code, reason)
-        await self._finder.stop()
+        await self._discovery.stop()
         await self.comparisons.stop()
-        drivers = [*self._drivers.values(), *self._leaving]  # includes any that connected during the awaits
+        drivers = [*self._drivers.values(), *self._closing]  # includes any that connected during the awaits
         await self._transports.close(code, reason)
         await self._blobs.stop()
         await self._background.stop()
@@ -190,7 +195,7 @@ class Network:
     @property
     def finder(self) -> PeerDiscovery:
         """Peer discovery and dialing."""
-        return self._finder
+        return self._discovery
 
     @property
     def handshaking(self) -> int:
@@ -198,9 +203,9 @@ class Network:
         return self._transports.authenticator.handshaking
 
     @property
-    def heard(self) -> dict[bytes, PeerState]:
+    def peer_states(self) -> dict[bytes, PeerState]:
         """A snapshot of each peer's in-memory state, which may be passed to any thread."""
-        for driver in self.live():
+        for driver in self.open_drivers():
             self._update_peer_state(driver)
         current = self._reports.gossip.current_sites()
         return self._peer_states | {
@@ -213,22 +218,22 @@ class Network:
 
     def log_grew(self) -> None:
         """Offer newly committed events to all peers."""
-        for driver in self.live():
+        for driver in self.open_drivers():
             driver.log_grew()
 
     def hurry(self) -> None:
         """Send delayed offers now, because a caller is waiting for sync to complete."""
-        for driver in self.live():
+        for driver in self.open_drivers():
             driver.hurry()
 
     def _broadcast_links(self) -> None:
         """Tell peers which sites we are connected to, so they relay other authors' events promptly (profile §14.5)."""
-        linked = self._linked_to()
-        for driver in self.live():
-            driver.linked(linked)
+        linked = self._connected_sites()
+        for driver in self.open_drivers():
+            driver.set_connected_sites(linked)
 
-    def _linked_to(self) -> list[bytes]:
-        return [driver.peer for driver in self.live() if driver.session.hello is not None]
+    def _connected_sites(self) -> list[bytes]:
+        return [driver.peer for driver in self.open_drivers() if driver.session.hello is not None]
 
     def invite_opened(self, until_ms: int) -> None:
         """Accept pairing connections until at least `until_ms`."""
@@ -241,11 +246,11 @@ class Network:
 
     async def follow(self, config: Config) -> None:
         """Apply changed dialing and discovery settings."""
-        await self._finder.follow(config)
+        await self._discovery.follow(config)
 
     def driver_to(self, site: bytes) -> SessionDriver | None:
         """Return the driver for a site, or None unless it is connected and has sent its hello."""
-        found = [each for each in self.live() if each.peer == site and each.session.hello is not None]
+        found = [each for each in self.open_drivers() if each.peer == site and each.session.hello is not None]
         return found[0] if found else None
 
     async def policy_changed(self, change: PolicyChange) -> None:
@@ -253,7 +258,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
-                self._finder.again(driver.peer)
+                self._discovery.again(driver.peer)
             else:
                 driver.policy_changed(widened=not change.narrowed)
         if not change.scope:
@@ -264,7 +269,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if driver.peer != keep:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a clock change")
-                self._finder.again(driver.peer)
+                self._discovery.again(driver.peer)
         await self.membership_changed()
         self.log_grew()
 
@@ -276,24 +281,24 @@ class Network:
         self._introduction = records if fits_frame else ()
         self._transports.authenticator.recheck()
         self._iroh_directory.membership_changed()
-        self._finder.members(self._members())
+        self._discovery.members(self._members())
         await self.ask()
 
     async def wake(self, sites: Iterable[bytes]) -> None:
         """Sync with these sites now: dial the disconnected, retry stalled streams and resend offers and requests."""
         wanted = set(sites)
-        for driver in self.live():
+        for driver in self.open_drivers():
             if driver.peer in wanted:
                 driver.wake()
                 wanted.discard(driver.peer)
         for site in wanted:
-            self._finder.again(site)
+            self._discovery.again(site)
         await self.ask()
 
     async def ask(self) -> None:
         """Send each connected peer this node's outstanding requests (profile §8.6)."""
-        for driver in self.live():
-            driver.requests(await self._outstanding_requests(driver.peer))
+        for driver in self.open_drivers():
+            driver.send_requests(await self._outstanding_requests(driver.peer))
 
     async def _outstanding_requests(self, peer: bytes) -> tuple[bytes, ...]:
         return await self._storage.write(
@@ -323,7 +328,7 @@ class Network:
             self._spawn(RetirementNotifier(link).notify(self._storage))
             return
         # A closed session keeps its frames until they are on disk, so limit how many one peer can leave behind.
-        if sum(driver.peer == link.site for driver in self._leaving) >= LEAVING_LINKS:
+        if sum(driver.peer == link.site for driver in self._closing) >= LEAVING_LINKS:
             link.close(CloseCode.LIMIT, "earlier connections are still closing")
             return
         greeting = HelloInfo(
@@ -338,8 +343,8 @@ class Network:
         session = SyncSession(greeting, link.site, admitted=link.admitted)
         session.counts = self._storage.meter.frames
         driver = SessionDriver(link, session, self._storage, self._hooks(), wall_ms)
-        driver.publish(self.publishing)
-        driver.linked(self._linked_to())  # must be set before the first frame is sent
+        driver.allow_sending(self.publishing)
+        driver.set_connected_sites(self._connected_sites())  # must be set before the first frame is sent
         self._drivers[link] = driver
         link.allow_streams(True)  # a blob stream can overtake the peer's hello
         link.on_moved = partial(self._path_changed, driver)
@@ -350,16 +355,16 @@ class Network:
 
     def _hooks(self) -> DriverHooks:
         return DriverHooks(
-            self._started,
-            self._on_hello,
-            self._on_commit,
-            self._wake_waiters,
-            self._on_session_end,
-            self._rolled_back,
-            self.comparisons.on_frame_untrusted,
-            self._on_retirement_proof,
-            self._reports.receive_untrusted,
-            self._iroh_directory.receive_untrusted,
+            on_start=self._on_start,
+            on_hello=self._on_hello,
+            on_commit=self._on_commit,
+            on_state_change=self._wake_waiters,
+            on_end=self._on_session_end,
+            on_rollback=self._on_rollback,
+            on_comparison=self.comparisons.on_frame_untrusted,
+            on_retirement_proof=self._on_retirement_proof,
+            on_progress=self._reports.receive_untrusted,
+            on_iroh_records=self._iroh_directory.receive_untrusted,
         )
 
     def _is_known_to(self, peer: bytes) -> bool:
@@ -367,30 +372,33 @@ class Network:
         if peer in self._unknown_to:
             return False
         by_site, own = self._membership.by_site, self.settings.key.site
-        pairs = ((own, peer), (peer, own))
-        return peer in self._met or any(one in by_site and by_site[one].vouched_by == other for one, other in pairs)
+        vouched_for_us = own in by_site and by_site[own].vouched_by == peer
+        vouched_by_us = peer in by_site and by_site[peer].vouched_by == own
+        return peer in self._known_to or vouched_for_us or vouched_by_us
 
-    async def _started(self, driver: SessionDriver) -> None:
+    async def _on_start(self, driver: SessionDriver) -> None:
         """Wait for the jobs of replaced links, because two sessions on one stream would cause reconnects."""
         if driver.link.closed:
             return  # `_on_session_end` has already run, so the peer must not be marked as connected
-        self._finder.linked(driver.peer, driver.link.route)
-        leaving = [other.stopped() for other in self._leaving if other.peer == driver.peer]
+        self._discovery.linked(driver.peer, driver.link.route)
+        leaving = [other.stopped() for other in self._closing if other.peer == driver.peer]
         if leaving:
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPLACED_S):
                     await asyncio.gather(*leaving)
 
-    def _on_hello(self, driver: SessionDriver, greeted: PeerHello) -> None:
+    def _on_hello(self, driver: SessionDriver, peer_hello: PeerHello) -> None:
         """Record a newly connected peer, and start exchanging progress reports, blobs and iroh addresses with it."""
-        hello = greeted.hello
-        self._spawn(self._clock.on_hello(greeted))
-        self._met.add(driver.peer)
+        hello = peer_hello.hello
+        self._spawn(self._clock.on_hello(peer_hello))
+        self._known_to.add(driver.peer)
         self._unknown_to.discard(driver.peer)
         if not driver.link.opened_by_us and driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
         before = self._peer_states.get(driver.peer, PeerState())
-        self._peer_states[driver.peer] = live_peer_state(driver, replace(before, newest=hello.max_hlc.get(driver.peer)))
+        self._peer_states[driver.peer] = updated_peer_state(
+            driver, replace(before, newest=hello.max_hlc.get(driver.peer))
+        )
         self._broadcast_links()
         self._reports.connected(driver)
         self._blobs.connected(
@@ -399,11 +407,12 @@ class Network:
             lambda: driver.session.is_sending,
             lambda: driver.session.peer_links or frozenset(),
         )
-        if FEATURE_IROH in greeted.features:
+        if FEATURE_IROH in peer_hello.features:
             self._iroh_directory.connected(driver)
         self._wake_waiters(driver)
 
     def _path_changed(self, driver: SessionDriver) -> None:
+        """Handle a connection's switch to another network path. Only a LAN address is saved for later dials."""
         if driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
         self._wake_waiters(driver)
@@ -411,16 +420,17 @@ class Network:
     def _save_inbound_address(self, driver: SessionDriver) -> None:
         """Remember the peer's source address, at which it can also be dialed."""
         address = parse_address(driver.link.remote_address)
-        self._finder.record_inbound_address(driver.peer, address)
-        self._dial_worked(driver.peer, address)
+        self._discovery.record_inbound_address(driver.peer, address)
+        self._save_address(driver.peer, address)
 
     def _on_commit(self, driver: SessionDriver, result: CommitResult) -> None:
+        """Act on a peer's committed frames: follow membership changes, and offer the new events to the other peers."""
         if result.answered:
             self.answered()
         if result.membership_changed or self._storage.engine.context.generation != self._generation:
             self._spawn(self.membership_changed())
         if result.added:
-            for other in self.live():
+            for other in self.open_drivers():
                 if other is not driver:
                     other.log_grew()
         self._wake_waiters(driver)
@@ -436,33 +446,36 @@ class Network:
         self._iroh_directory.disconnected(driver)
         self._storage.meter.link_ends.add(ending.name, ending.by)
         self._drivers.pop(driver.link, None)
-        self._leaving.add(driver)
+        self._closing.add(driver)
         self._spawn(self._finish_session(driver))
-        if not any(other.peer == driver.peer for other in self.live()):
+        if not any(other.peer == driver.peer for other in self.open_drivers()):
             state = replace(self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why)
             if state.awaits_backlog and ending.code is CloseCode.DUPLICATE:
                 state = replace(state, offered=None)  # `wait_synced` must hear from the connection that takes over
             self._peer_states[driver.peer] = state
-            self._finder.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
+            self._discovery.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
         self._broadcast_links()
-        self._own_history.left(driver.peer)
-        if ending.code is CloseCode.NOT_A_MEMBER and not ending.local:
-            self._unknown_to.add(driver.peer)  # the next connection presents our membership records
-        # The peer has seen two copies of this device running.
-        if ending.code is CloseCode.TWIN and not ending.local:
-            self._stop_publishing(driver.peer)
-        if ending.code is CloseCode.RETIRED and not ending.local:
-            self._on_retirement_claim(driver.peer)
+        self._own_history.on_disconnect(driver.peer)
+        if not ending.local:
+            self._on_closed_by_peer(driver.peer, ending.code)
         self._storage.changed.ring()
+
+    def _on_closed_by_peer(self, peer: bytes, code: CloseCode | None) -> None:
+        if code is CloseCode.NOT_A_MEMBER:
+            self._unknown_to.add(peer)  # the next connection presents our membership records
+        elif code is CloseCode.TWIN:  # the peer has seen two copies of this device running
+            self._stop_publishing(peer)
+        elif code is CloseCode.RETIRED:
+            self._on_retirement_claim(peer)
 
     def _on_retirement_claim(self, peer: bytes) -> None:
         """Record a peer's unproven claim that this device is retired, and reconnect to receive the proof."""
-        first = peer not in self.turned_away_by
+        is_first_claim = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
-        if self._membership.retired(self.settings.key.site) is None and first:
+        if self._membership.retired(self.settings.key.site) is None and is_first_claim:
             text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
-            self._finder.again(peer)
+            self._discovery.again(peer)
 
     def _on_retirement_proof(self, _driver: SessionDriver) -> None:
         self._spawn(self.membership_changed())
@@ -470,30 +483,30 @@ class Network:
     async def _finish_session(self, driver: SessionDriver) -> None:
         """Wait for a closed connection's store jobs, then record when the peer was last seen."""
         await driver.stopped()
-        self._leaving.discard(driver)
+        self._closing.discard(driver)
         if driver.session.hello is not None and not self._background.stopped:
             await self._storage.transact(
                 lambda context, tx: peers.update_last_seen(tx, driver.peer, context.env.wall_ms()), driver.peer
             )
 
-    def _rolled_back(self, driver: SessionDriver) -> None:
+    def _on_rollback(self, driver: SessionDriver) -> None:
         """Block local writes after a restore, until the peer returns the own events that we lost (profile §8.8)."""
-        self._own_history.claimed(driver.peer)
+        self._own_history.on_claim(driver.peer)
 
     @property
     def recovering(self) -> bool:
         """Whether local writes are blocked while this node fetches its own history."""
-        return self._own_history.awaited
+        return self._own_history.is_waiting
 
     def answered(self) -> None:
         """Unblock local writes after a peer answered a request, on a link or in a bundle (profile §8.8)."""
-        self._own_history.answered()
+        self._own_history.on_answer()
 
     def _stop_publishing(self, peer: bytes) -> None:
         """Stop sending events until the user resolves a duplicate identity (profile §8.8)."""
         self.publishing = False
-        for driver in self.live():
-            driver.publish(False)
+        for driver in self.open_drivers():
+            driver.allow_sending(False)
         text = (
             f"{short_text(peer)} detected another running copy of this node, so both have stopped sending: "
             f"{IDENTITY_CHOICE_HINT}"
@@ -503,9 +516,9 @@ class Network:
     async def resumed(self) -> None:
         """Resume sending after the user chose this copy. Local writes wait until its own history is fetched."""
         self.publishing = True
-        for driver in self.live():
-            driver.publish(True)
-        self._own_history.ask(*(driver.peer for driver in self.live()))
+        for driver in self.open_drivers():
+            driver.allow_sending(True)
+        self._own_history.wait_for(*(driver.peer for driver in self.open_drivers()))
         await self.ask()
 
     # --- pairing
@@ -522,12 +535,13 @@ class Network:
 
     def announce_nearby(self, port: int) -> str:
         """Announce the nearby pairing port, or withdraw it if `port` is 0. Return the discovery state."""
-        self._finder.announce_nearby(port)
-        return self._finder.state
+        self._discovery.announce_nearby(port)
+        return self._discovery.state
 
     # --- dialing
 
     async def _dial(self, address: DialAddress, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        """Open a sync connection and return the peer's site. `may_dial` lets tests simulate a network partition."""
         if isinstance(address, Address) and self.settings.may_dial is not None and not self.settings.may_dial(address):
             raise TransportError(f"{address.text()} is on the other side of a partition")
         log_event(logger, logging.DEBUG, LogEvent.DIALING, peer=short_text(expect_site or b""), address=address.label)
@@ -540,7 +554,7 @@ class Network:
             raise
         return link.site
 
-    def _dial_worked(self, site: bytes, address: DialAddress) -> None:
+    def _save_address(self, site: bytes, address: DialAddress) -> None:
         """Store an address at which a member was reached, so that it can be dialed after a restart."""
         if isinstance(address, IrohAddress):
             return  # the directory stores these
@@ -568,12 +582,12 @@ class Network:
     def _members(self) -> list[bytes]:
         return [member.site for member in self._membership.members() if member.cutoff is None]
 
-    def live(self) -> list[SessionDriver]:
-        """Return the driver of each live link, one per site."""
+    def open_drivers(self) -> list[SessionDriver]:
+        """Return the driver of each established connection, one per site."""
         return [driver for link, driver in self._drivers.items() if link.live and not link.closed]
 
     def _update_peer_state(self, driver: SessionDriver) -> None:
-        self._peer_states[driver.peer] = live_peer_state(driver, self._peer_states.get(driver.peer, PeerState()))
+        self._peer_states[driver.peer] = updated_peer_state(driver, self._peer_states.get(driver.peer, PeerState()))
 
     # --- notices
 

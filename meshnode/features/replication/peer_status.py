@@ -3,7 +3,7 @@
 Lag is stated from the peer's side: it is `behind` by what it lacks, and `ahead` by what this node lacks. There are two
 sources: the acks and watermarks that it sent to this node, and its progress report, which others relay (profile §20).
 
-A *group* is one author's events in one table. `heard` is a peer's in-memory state, and `told` its reported watermarks.
+A *group* is one author's events in one table. Its *watermark* is the clock up to which a device has all of them.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class PeerState(msgspec.Struct, frozen=True):
     transport: str | None = None  # of the latest connection
     opened_by_us: bool | None = None
     note: str = ""  # why the last dial failed or the last connection closed
-    told: Mapping[GroupName, PeerWatermark] = {}  # the watermarks that it sent; if empty, the stored ones apply
+    watermarks: Mapping[GroupName, PeerWatermark] = {}  # as it reported them; if empty, the stored ones apply
     newest: Hlc | None = None  # its newest own event per its hello; None once it has sent watermarks
     awaits_backlog: bool = False  # its newest events may have arrived before older ones
     offered: PeerFilter | None = None  # its requested filter; None means use its stored hello
@@ -58,10 +58,10 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
     tx: Tx
     membership: Membership
     own: bytes
-    heard: Mapping[bytes, PeerState]  # the in-memory state of each peer, by site
+    peer_states: Mapping[bytes, PeerState]  # the in-memory state of each peer, by site
     rows: Mapping[bytes, peers.PeerRow]
     applied: Mapping[GroupName, Hlc]  # our watermarks
-    told: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # each peer's watermarks, for groups authored by members
+    peer_watermarks: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # by peer, for groups authored by members
     policy: Policy
     classes: Mapping[tuple[str, str], TableClass]  # only tables whose class is not SHARED
     now_ms: int
@@ -70,7 +70,11 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member only its acks count."""
-        if site == self.own or self.heard.get(site, PeerState()).linked or self.membership.retired(site) is not None:
+        if (
+            site == self.own
+            or self.peer_states.get(site, PeerState()).linked
+            or self.membership.retired(site) is not None
+        ):
             return None
         return self.reports.get(site)
 
@@ -94,22 +98,22 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
         """Return a table's class on this node."""
         return self.classes.get((schema, table), TableClass.SHARED)
 
-    def takes(self, schema: str, table: str) -> bool:
+    def accepts_history(self, schema: str, table: str) -> bool:
         """Return whether this node accepts a table's full history. Only then can it lag behind a peer."""
         return self.policy.accepts_full_history(schema, table, self.class_of(schema, table))
 
-    def gives(self, schema: str, table: str) -> bool:
+    def sends_history(self, schema: str, table: str) -> bool:
         """Return whether this node sends a table's full history. Only then can a peer lag behind it."""
         return self.policy.days(self.class_of(schema, table)) == inf
 
 
 def read_mesh(
-    tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, PeerState], now_ms: int, own_name: str = ""
+    tx: Tx, membership: Membership, own: bytes, peer_states: Mapping[bytes, PeerState], now_ms: int, own_name: str = ""
 ) -> MeshSnapshot:
     """Read the state that all peer views share."""
     marks = {}
     for site in membership.by_site:
-        on_link = heard[site].told if site in heard else {}
+        on_link = peer_states[site].watermarks if site in peer_states else {}
         marks[site] = {
             group: mark
             for group, mark in (on_link or peer_watermarks.of_peer(tx, site)).items()
@@ -120,26 +124,29 @@ def read_mesh(
     policy, classes = policies.read(tx), policies.classes(tx)
     reports = ReportReader(tx, membership, applied, now_ms)
     return MeshSnapshot(
-        tx, membership, own, heard, peers.read_all(tx), applied, marks, policy, classes, now_ms, reports, own_name
+        tx, membership, own, peer_states, peers.read_all(tx), applied, marks, policy, classes, now_ms, reports, own_name
     )
 
 
-def offered_to(tx: Tx, site: bytes, heard: PeerState) -> PeerFilter:
+def offered_to(tx: Tx, site: bytes, state: PeerState) -> PeerFilter:
     """Return which tables a peer wants from us, according to its latest connection or its stored hello."""
-    return heard.offered or PeerFilter(peers.scope_of(tx, site))
+    return state.offered or PeerFilter(peers.scope_of(tx, site))
 
 
 def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
     """Return a view of each other member, in site order."""
-    kept = peers.addresses(mesh.tx)
+    addresses = peers.addresses(mesh.tx)
     return [
-        _with_report(mesh, member.site, _peer_view(mesh, member, kept.get(member.site, []))) for member in mesh.others()
+        _with_report(mesh, member.site, _peer_view(mesh, member, addresses.get(member.site, [])))
+        for member in mesh.others()
     ]
 
 
 def lagging_groups(mesh: MeshSnapshot) -> list[LaggingView]:
     """Return the groups in which this node is behind, largest gap first."""
-    return lagging_views(find_stalled_groups(mesh.tx, mesh.own), mesh.applied, mesh.told, mesh.takes, mesh.name_of)
+    return lagging_views(
+        find_stalled_groups(mesh.tx, mesh.own), mesh.applied, mesh.peer_watermarks, mesh.accepts_history, mesh.name_of
+    )
 
 
 def catch_up_views(mesh: MeshSnapshot) -> list[CatchUpView]:
@@ -148,7 +155,7 @@ def catch_up_views(mesh: MeshSnapshot) -> list[CatchUpView]:
         CatchUpView(
             site=site_text(site),
             name=mesh.name_of(site),
-            linked=mesh.heard.get(site, PeerState()).linked,
+            linked=mesh.peer_states.get(site, PeerState()).linked,
             phase=each.phase.stage.value,
             done=each.phase.done,
             total=each.phase.total,
@@ -162,9 +169,12 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     """Describe a member's connection and lag, from the acks and watermarks that it sent to this node."""
     tx = mesh.tx
     row = mesh.rows.get(member.site)
-    state = mesh.heard.get(member.site, PeerState())
-    note, stuck = state.stopped or state.note, bool(state.stopped)
-    pending, groups, blobs, in_folder = Backlog(), PeerGroups(), 0, False
+    state = mesh.peer_states.get(member.site, PeerState())
+    note = state.stopped or state.note
+    stuck = bool(state.stopped)
+    pending, groups = Backlog(), PeerGroups()
+    blobs = 0
+    in_folder = False  # all that the member lacks is waiting for it in the sync folder
     try:
         if member.cutoff is None:  # nothing is sent to a retired member
             offered = offered_to(tx, member.site, state)
@@ -176,9 +186,9 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
                 in_folder = not lacks_blobs and folder_state.covers_backlog(tx, member.site, wants, mesh.now_ms)
             groups = peer_groups(
                 mesh.applied,
-                mesh.told[member.site],
-                lambda schema, table: wants(schema, table) and mesh.gives(schema, table),
-                mesh.takes,
+                mesh.peer_watermarks[member.site],
+                lambda schema, table: wants(schema, table) and mesh.sends_history(schema, table),
+                mesh.accepts_history,
                 mesh.name_of,
             )
         else:
@@ -200,7 +210,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         clock_offset_ms=row.clock_offset_ms if row else None,
         behind=pending.events_behind + pending.records_behind + pending.unanswered + pending.backfills,
         unconfirmed=pending.waiting,
-        ahead=_ahead(mesh, member.site, state) + pending.requests,
+        ahead=_count_missing_here(mesh, member.site, state) + pending.requests,
         incoming=state.incoming if state.linked else 0,
         in_flight=pending.staged,
         blobs_behind=blobs,
@@ -230,12 +240,14 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
         view = msgspec.structs.replace(view, blobs_behind=min(view.blobs_behind, stored.signed.content.blobs))
     if not mesh.reports.overrides_acks(stored):
         # The report may be outdated, so still count the events that the member has announced directly.
-        ahead = max(ahead, _ahead(mesh, site, mesh.heard.get(site, PeerState())))
+        ahead = max(ahead, _count_missing_here(mesh, site, mesh.peer_states.get(site, PeerState())))
         lag_by_report = (lag.behind, ahead)
         lag_by_acks = (view.behind + view.unconfirmed, view.ahead)
         if lag_by_report >= lag_by_acks:  # `ahead` only breaks a tie
             return view
-    groups = peer_groups(mesh.applied, lag.told, lambda *table: table in lag.tables, mesh.takes, mesh.name_of)
+    groups = peer_groups(
+        mesh.applied, lag.watermarks, lambda *table: table in lag.tables, mesh.accepts_history, mesh.name_of
+    )
     return msgspec.structs.replace(
         view,
         behind=lag.behind,
@@ -252,20 +264,24 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     )
 
 
-def _ahead(mesh: MeshSnapshot, site: bytes, state: PeerState) -> int:
+def _count_missing_here(mesh: MeshSnapshot, site: bytes, state: PeerState) -> int:
     """Estimate what this node lacks from a peer, mostly in groups. 0 means that nothing is known to be missing.
 
     It counts the groups in which the peer reported newer events, or in which we rejected some of its own. A missing
     event that its hello announced, or an unfinished backlog or catch-up, makes it at least 1.
     """
-    newest = {} if state.newest is None else {site: state.newest}
-    marks = state.told or mesh.told[site]
-    later = {group: mark.hlc for group, mark in marks.items() if mark.hlc > mesh.applied.get(group, ZERO)}
-    missing = groups_ahead(mesh.tx, later, mesh.takes) + len(sites_ahead(mesh.tx, newest))
-    if state.awaits_backlog and not missing:  # fall back to watermarks, which a relay may have raised
-        complete_to = max((hlc for group, hlc in mesh.applied.items() if group[0] == site), default=ZERO)
-        missing = int(any(mesh.takes(*group[1:]) for group in later) or (state.newest or ZERO) > complete_to)
-    missing = missing or int(catch_ups.receiving(mesh.tx, site) is not None)
+    announced = {} if state.newest is None else {site: state.newest}
+    reported = state.watermarks or mesh.peer_watermarks[site]
+    newer = {group: mark.hlc for group, mark in reported.items() if mark.hlc > mesh.applied.get(group, ZERO)}
+    missing = groups_ahead(mesh.tx, newer, mesh.accepts_history) + len(sites_ahead(mesh.tx, announced))
+    if not missing and state.awaits_backlog:
+        # Its newest events are in our log, but may have overtaken older ones. Only our watermarks rule out a gap.
+        complete_to = max((hlc for (author, _, _), hlc in mesh.applied.items() if author == site), default=ZERO)
+        has_newer_watermark = any(mesh.accepts_history(schema, table) for _, schema, table in newer)
+        if has_newer_watermark or (state.newest or ZERO) > complete_to:
+            missing = 1
+    if not missing and catch_ups.receiving(mesh.tx, site) is not None:
+        missing = 1
     return missing + groups_rejected(mesh.tx, site)
 
 
@@ -277,14 +293,16 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
     """
     members = [view for view in views if not view.retired]
     awaited = [view for view in members if view.linked] if live_only else members
-    behind = [_behind(view) for view in awaited if not is_delivered(view) or view.unconfirmed or view.site in unsure]
+    behind = [
+        _behind_view(view) for view in awaited if not is_delivered(view) or view.unconfirmed or view.site in unsure
+    ]
     reason = ""
     if live_only and not awaited:
         reason = "no member is connected"
     return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
 
 
-def _behind(view: PeerView) -> BehindView:
+def _behind_view(view: PeerView) -> BehindView:
     """Explain to the user of `wait` why a member is not in sync yet."""
     reasons = [] if view.linked else ["not connected"]
     if view.via:

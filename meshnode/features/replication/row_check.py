@@ -16,7 +16,9 @@ from meshnode.features.replication.mesh import Mesh
 ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a short wait can succeed
 CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
 
-_Seen: TypeAlias = tuple[set[Hashable], set[Hashable]]  # the checksums that a table has had here, and on a member
+_SeenChecksums: TypeAlias = tuple[
+    set[Hashable], set[Hashable]
+]  # the checksums that a table has had here, and on a member
 
 
 class RowCheck:
@@ -27,8 +29,10 @@ class RowCheck:
         """Whether the last result has only differences that waiting longer cannot remove."""
         self._mesh = mesh
         self._deadline = deadline
-        self._changing: Counter[str] = Counter()  # consecutive rounds, by site
-        self._never_equal: dict[str, dict[str, _Seen]] = {}  # by site, the tables whose checksums have not matched yet
+        self._changing_rounds: Counter[str] = Counter()  # consecutive rounds, by site
+        self._never_equal: dict[
+            str, dict[str, _SeenChecksums]
+        ] = {}  # by site, the tables whose checksums have not matched yet
 
     async def add_to(self, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
         """If `result` says that all events are delivered, compare rows and add the members whose rows differ."""
@@ -38,11 +42,11 @@ class RowCheck:
         linked = [peer for peer in peers if peer.linked and not peer.retired]
         comparisons = await asyncio.gather(*map(self._compare, linked))
         behind, warnings = [], []
-        for peer, found in zip(linked, comparisons, strict=True):
-            warnings += [f"{peer.name or peer.short}: {each}" for each in found.intended]
-            if reason := "; ".join(filter(None, [found.pending, *found.differences])):
+        for peer, comparison in zip(linked, comparisons, strict=True):
+            warnings += [f"{peer.name or peer.short}: {each}" for each in comparison.intended]
+            if reason := "; ".join(filter(None, [comparison.pending, *comparison.differences])):
                 behind.append(BehindView(site=peer.site, short=peer.short, name=peer.name, linked=True, reason=reason))
-        self.is_final = not any(found.pending for found in comparisons)
+        self.is_final = not any(comparison.pending for comparison in comparisons)
         return replace(result, complete=not behind, behind=behind, warnings=warnings)
 
     async def _compare(self, peer: PeerView) -> RowComparison:
@@ -57,28 +61,34 @@ class RowCheck:
             return RowComparison(pending="the connection closed before rows were compared")
         try:
             async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + ANSWER_S)):
-                found = await network.comparisons.compare_rows(driver)
+                comparison = await network.comparisons.compare_rows(driver)
         except TimeoutError:
             return RowComparison(pending="rows are still being compared")
-        self._changing[peer.site] = self._changing[peer.site] + 1 if found.changing else 0
-        if not self._were_all_equal(peer.site, found) or self._changing[peer.site] < CHANGING_ROUNDS:
-            return found
-        return found._replace(pending="", intended=(*found.intended, "some rows keep changing, and were not compared"))
+        self._changing_rounds[peer.site] = self._changing_rounds[peer.site] + 1 if comparison.changing else 0
+        all_matched = self._record_checksums(peer.site, comparison)
+        if not all_matched or self._changing_rounds[peer.site] < CHANGING_ROUNDS:
+            return comparison
+        return comparison._replace(
+            pending="", intended=(*comparison.intended, "some rows keep changing, and were not compared")
+        )
 
-    def _were_all_equal(self, site: str, found: RowComparison) -> bool:
-        """Return whether each table has had the same checksums on both sides, even if in different rounds.
+    def _record_checksums(self, site: str, comparison: RowComparison) -> bool:
+        """Record a round's unequal checksums, and return whether every table has matched at some point.
 
-        Otherwise new writes may be masking a lasting difference.
+        A table also matches across rounds: with checksums B, C here and A, B there, the peer is merely one write
+        behind. If it never matches, new writes may be masking a lasting difference.
         """
-        if found.pending and not found.unequal:
+        if comparison.pending and not comparison.unequal:
             return False  # nothing was compared
-        earlier, left = self._never_equal.get(site), {}
-        for table, ours, theirs in found.unequal:
-            if earlier is None or table in earlier:
-                here, there = earlier[table] if earlier else (set(), set())
-                here.add(ours)
-                there.add(theirs)
-                if ours not in there and theirs not in here:
-                    left[table] = here, there
-        self._never_equal[site] = left
-        return not left
+        earlier = self._never_equal.get(site)  # None in the first round
+        unmatched = {}
+        for table, ours, theirs in comparison.unequal:
+            if earlier is not None and table not in earlier:
+                continue  # it matched in an earlier round
+            seen_here, seen_there = earlier[table] if earlier else (set(), set())
+            seen_here.add(ours)
+            seen_there.add(theirs)
+            if ours not in seen_there and theirs not in seen_here:
+                unmatched[table] = seen_here, seen_there
+        self._never_equal[site] = unmatched
+        return not unmatched

@@ -69,7 +69,7 @@ class ReplicationService:
         return await self._runtime.storage.read(read)
 
     async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
-        named = None if table is None else parse_table(table)
+        table_name = None if table is None else parse_table(table)
         members = [
             each
             for each in await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer))
@@ -77,7 +77,7 @@ class ReplicationService:
         ]
         linked = self._runtime.peers.linked
         asked = await self._runtime.storage.write(
-            lambda engine: sync_status.request_from_members(engine.context, members, named, linked)
+            lambda engine: sync_status.request_from_members(engine.context, members, table_name, linked)
         )
         await self._runtime.peers.wake([each.site for each in members])
         return SyncRequest(asked=asked)
@@ -108,21 +108,21 @@ class ReplicationService:
         return _with_reasons(result, await self._runtime.storage.read(unfinished_reason))
 
     async def has_caught_up(self, everyone: bool = False) -> bool:
-        """Return whether this node has everything that one other member has, or `everyone`, or is the only member.
+        """Return whether this node has everything that one other member has (all members, with `everyone`).
 
-        Adoption waits for this, or it would take a file's rows for new ones although the mesh already has them. A
-        member leaves out what it expects the other connected members to send, so none of them may be sending. Without
-        `everyone`, an imported bundle also counts.
+        Adoption waits for this, or it would take a file's rows for new ones although the mesh already has them. It is
+        true for the only member of a mesh. Without `everyone`, an imported bundle also counts.
         """
         linked = {site: each for site, each in self._peer_states().items() if each.linked}
         views = [view for view in await self._mesh.read(peer_views) if not view.retired]
         streams = await self._runtime.storage.read(lambda tx: outbound_stream.streams(tx, "meshnode_inbound"))
-        opened = {site_text(stream.peer) for stream in streams}  # a member whose sending is paused opens none
+        senders = {site_text(stream.peer) for stream in streams}  # a member whose sending is paused opens none
         unfinished = [view for view in views if view.site in linked and linked[view.site].awaits_backlog]
         finished = [view for view in views if view.site in linked and view not in unfinished and not view.ahead]
         if everyone:
             return finished == views
-        is_receiving = any(view.ahead or view.site in opened for view in unfinished)
+        # A member leaves out what it expects other connected members to send, so none of them may still be sending.
+        is_receiving = any(view.ahead or view.site in senders for view in unfinished)
         if not views or (finished and not is_receiving):
             return True
         # With a sync folder there always is an earlier bundle, which says nothing about later changes.
@@ -132,21 +132,22 @@ class ReplicationService:
 
     def _folder_reason(self, views: Sequence[PeerView]) -> str:
         """Return why the sync folder may still have changes from members that are not connected, or ""."""
-        away, inbox = [view for view in views if not (view.linked or view.retired)], self._mesh.folder_inbox
-        if not (away and self._mesh.config.sync_folder):
+        disconnected = [view for view in views if not (view.linked or view.retired)]
+        inbox = self._mesh.folder_inbox
+        if not (disconnected and self._mesh.config.sync_folder):
             return ""
         if self._mesh.folder_problem:
             return f"cannot use the sync folder {self._mesh.folder_problem}"
         if inbox is None:
             return "the sync folder has not been read yet"
-        names = ", ".join(view.name or view.short for view in away if view.site in inbox.unread)
+        names = ", ".join(view.name or view.short for view in disconnected if view.site in inbox.unread)
         return names and f"a file from {names} in the sync folder is incomplete or has not been imported"
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
         only = (
             None if peer is None else await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer)[0].site)
         )
-        result = await self._until_complete(timeout_s, only=only, greeted=True)
+        result = await self._until_complete(timeout_s, only=only, require_contact=True)
         if not result.complete:
             who = "; ".join(f"{each.name or each.short}: {each.reason}" for each in result.behind)
             raise BehindError(
@@ -154,7 +155,7 @@ class ReplicationService:
             )
         return await self._with_schema_report(result)
 
-    async def _merges_done(self) -> int | None:
+    async def _merge_count(self) -> int | None:
         """Return a counter of automatic merges of concurrent edits, or None while one is queued.
 
         A merge writes new events, so `wait` checks again if the counter changed during its check.
@@ -166,49 +167,62 @@ class ReplicationService:
         return {site_text(site): each for site, each in self._mesh.peer_states.items()}
 
     async def _until_complete(
-        self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None, greeted: bool = False
+        self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None, require_contact: bool = False
     ) -> WaitResult:
-        """Wait until events, blobs, adopted files and rows are all in sync, and otherwise return what is not.
+        """Wait until events, blobs, adopted files and rows are all in sync. On timeout, return what is not.
 
-        With `greeted`, stored acks are not enough: each member must have connected, or reported through another, since
-        this node came online.
+        `live_only` limits the wait to connected members, and `only` to one site. With `require_contact`, stored acks
+        are not enough: each member must have connected, or reported through another, since this node came online.
         """
         loop = asyncio.get_running_loop()
-        end, hurry_at = loop.time() + timeout_s, 0.0
-        rows = RowCheck(self._mesh, end)
+        deadline, hurry_at = loop.time() + timeout_s, 0.0
+        row_check = RowCheck(self._mesh, deadline)
         while True:
-            files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
+            stale_files = await self._runtime.files.flush(min(deadline - loop.time(), FLUSH_S))
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(end):
+                async with asyncio.timeout_at(deadline):
                     await self._update_definitions()
-            changed, begun = self._runtime.storage.changed.listen(), loop.time()
-            merges = await self._merges_done()
-            before = self._peer_states()
-            confirmed = {site for site, each in before.items() if each.offered is not None}
-            current = {site for site, each in before.items() if each.report_current}
-            views = [view for view in await self._mesh.read(peer_views) if only is None or view.site == site_text(only)]
-            confirmed |= {view.site for view in views if view.via and view.site in current}
-            unsure = {view.site for view in views} - confirmed if greeted else set()
-            # Having a peer's newest event does not prove that its older events have arrived.
-            for states in (before, self._peer_states()):  # a connection may have been replaced in between
-                unsure |= {site for site, each in states.items() if each.linked and each.awaits_backlog}
-            result = await self._with_blobs(wait_result(views, live_only=live_only, unsure=unsure))
-            if not (live_only or greeted):
-                result = _with_reasons(result, self._folder_reason(views))
-            if result.complete and not files:  # for the events that arrived during the check
-                files = await self._runtime.files.flush(min(end - loop.time(), FLUSH_S))
-            result = await rows.add_to(_with_files(result, files), views)
-            if result.complete and (merges is None or merges != await self._merges_done()):
-                result, rows.is_final = _with_reasons(result, "concurrent edits are being merged"), False
-            left = end - loop.time()
-            if result.complete or rows.is_final or left <= 0 or self._runtime.closed:
+            changed = self._runtime.storage.changed.listen()
+            check_started = loop.time()
+            merges_before = await self._merge_count()
+            result, views = await self._check_delivery(live_only=live_only, only=only, require_contact=require_contact)
+            if result.complete and not stale_files:  # for the events that arrived during the check
+                stale_files = await self._runtime.files.flush(min(deadline - loop.time(), FLUSH_S))
+            result = await row_check.add_to(_with_files(result, stale_files), views)
+            if result.complete and (merges_before is None or merges_before != await self._merge_count()):
+                result = _with_reasons(result, "concurrent edits are being merged")
+                row_check.is_final = False
+            remaining_s = deadline - loop.time()
+            if result.complete or row_check.is_final or remaining_s <= 0 or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + WAIT_POLL_S  # rate-limited, because hurrying wakes this loop
                 self._runtime.peers.hurry()
             # Every ack wakes this loop, and checking all peers each time would cost more than the delivery.
-            await asyncio.sleep(min((loop.time() - begun) * _PAUSE_FACTOR, _MAX_PAUSE_S, left))
-            await ChangeNotifier.wait(changed, min(end - loop.time(), WAIT_POLL_S))
+            await asyncio.sleep(min((loop.time() - check_started) * _PAUSE_FACTOR, _MAX_PAUSE_S, remaining_s))
+            await ChangeNotifier.wait(changed, min(deadline - loop.time(), WAIT_POLL_S))
+
+    async def _check_delivery(
+        self, *, live_only: bool, only: bytes | None, require_contact: bool
+    ) -> tuple[WaitResult, list[PeerView]]:
+        """Check once whether events and blobs are delivered both ways. Also return the members that were checked."""
+        before = self._peer_states()
+        views = [view for view in await self._mesh.read(peer_views) if only is None or view.site == site_text(only)]
+        unsure = set()  # members that count as not in sync, whatever their acks say
+        if require_contact:
+            for view in views:
+                state = before.get(view.site, PeerState())
+                has_sent_hello = state.offered is not None
+                has_relayed_report = view.via and state.report_current
+                if not (has_sent_hello or has_relayed_report):
+                    unsure.add(view.site)
+        # Having a peer's newest event does not prove that its older events have arrived.
+        for states in (before, self._peer_states()):  # a connection may have been replaced in between
+            unsure |= {site for site, each in states.items() if each.linked and each.awaits_backlog}
+        result = await self._with_blobs(wait_result(views, live_only=live_only, unsure=unsure))
+        if not (live_only or require_contact):  # otherwise the caller is not waiting for the sync folder
+            result = _with_reasons(result, self._folder_reason(views))
+        return result, views
 
 
 def _with_files(result: WaitResult, files: dict[str, str]) -> WaitResult:

@@ -94,16 +94,16 @@ class SessionEnd(msgspec.Struct, frozen=True):
 class DriverHooks(msgspec.Struct, frozen=True):
     """Callbacks from a driver to the network."""
 
-    started: Callable[[SessionDriver], Awaitable[None]]  # the link is live; the session opens when this returns
-    greeted: Callable[[SessionDriver, PeerHello], None]
-    committed: Callable[[SessionDriver, CommitResult], None]  # received frames were committed
-    moved: Callable[[SessionDriver], None]  # delivery state changed, so waiters should check again
-    ended: Callable[[SessionDriver, SessionEnd], None]
-    rolled_back: Callable[[SessionDriver], None]  # the peer has events from this site that this node lacks
-    compared: Callable[[SessionDriver, CompareFrame], None]  # ProtocolError ends the link
-    retired: Callable[[SessionDriver], None]  # the peer proved that this device is retired
-    progress: Callable[[SessionDriver, Progress], None]  # ProtocolError ends the link
-    iroh_records: Callable[[SessionDriver, IrohRecords], None]
+    on_start: Callable[[SessionDriver], Awaitable[None]]  # the link is established; the session opens afterward
+    on_hello: Callable[[SessionDriver, PeerHello], None]
+    on_commit: Callable[[SessionDriver, CommitResult], None]  # received frames were committed
+    on_state_change: Callable[[SessionDriver], None]  # delivery state changed, so waiters should check again
+    on_end: Callable[[SessionDriver, SessionEnd], None]
+    on_rollback: Callable[[SessionDriver], None]  # the peer has events from this site that this node lacks
+    on_comparison: Callable[[SessionDriver, CompareFrame], None]  # ProtocolError ends the link
+    on_retirement_proof: Callable[[SessionDriver], None]  # the peer proved that this device is retired
+    on_progress: Callable[[SessionDriver, Progress], None]  # ProtocolError ends the link
+    on_iroh_records: Callable[[SessionDriver, IrohRecords], None]
 
 
 class SessionDriver:
@@ -117,7 +117,7 @@ class SessionDriver:
         self.offered = PeerFilter()  # the tables and features that the peer wants; set by its hello
         self.clock_offset_ms = 0
         self._bye_reason = ""
-        self._fault = ""  # a local error, shown to the user but never sent to the peer
+        self._local_error = ""  # a local error, shown to the user but never sent to the peer
         self._storage = storage
         self._hooks = hooks
         self._now_ms = now_ms
@@ -131,11 +131,11 @@ class SessionDriver:
         self._tasks: set[asyncio.Task[None]] = set()
         self._unstarted_tasks = 0  # later jobs must not reach the writer before theirs
         self._timer = EarliestTimer(self._tick, _CLOCK_RESOLUTION_S)
-        self._deadline: asyncio.TimerHandle | None = None
+        self._hello_timeout: asyncio.TimerHandle | None = None
         self._started = False
-        link.on_control = self._control
-        link.on_events = self._events
-        link.on_closed = self._closed
+        link.on_control = self._on_control_bytes
+        link.on_events = self._on_event_bytes
+        link.on_closed = self._on_closed
         link.on_live = self.start
 
     @property
@@ -165,7 +165,7 @@ class SessionDriver:
         """Offer events that were committed outside this session."""
         self._execute(self.session.log_grew(self._now_ms()))
 
-    def linked(self, sites: Iterable[bytes]) -> None:
+    def set_connected_sites(self, sites: Iterable[bytes]) -> None:
         """Update the set of sites that this node is connected to."""
         self._execute(self.session.linked(sites, self._now_ms()))
 
@@ -173,23 +173,23 @@ class SessionDriver:
         """Send delayed offers now."""
         self._execute(self.session.hurry(self._now_ms()))
 
-    def requests(self, bodies: Iterable[bytes]) -> None:
+    def send_requests(self, bodies: Iterable[bytes]) -> None:
         """Send this node's outstanding requests."""
         self._execute(self.session.requests(bodies, self._now_ms()))
 
-    def compare(self, frame: CompareFrame) -> None:
-        """Send a comparison frame."""
+    def send_comparison(self, frame: CompareFrame) -> None:
+        """Send the peer one frame of a comparison of events and rows, as `verify` and `wait` make."""
         self._execute(self.session.compare(frame))
 
-    def progress(self, frame: Progress) -> None:
+    def send_progress(self, frame: Progress) -> None:
         """Send progress reports."""
         self._execute(self.session.progress(frame))
 
-    def iroh_records(self, frame: IrohRecords) -> None:
+    def send_iroh_records(self, frame: IrohRecords) -> None:
         """Send iroh records."""
         self._execute(self.session.iroh_records(frame))
 
-    def publish(self, allowed: bool) -> None:
+    def allow_sending(self, allowed: bool) -> None:
         """Allow or suspend sending events."""
         self._execute(self.session.publish(allowed, self._now_ms()))
 
@@ -208,17 +208,17 @@ class SessionDriver:
 
     # --- bytes in
 
-    def _control(self, data: bytes) -> None:
+    def _on_control_bytes(self, data: bytes) -> None:
         """Feed bytes from the control stream to the session, and act on a change in the peer's backlog or links."""
         links, incoming = self.session.peer_links, self.session.incoming
         self._execute(self.session.control_untrusted(data, self._now_ms()))
         if self.session.incoming > incoming:
             self._storage.expect_events(self.session.incoming)
         if (self.session.peer_links, self.session.incoming) != (links, incoming):
-            self._hooks.moved(self)  # the peer may now need reports that it used to get directly
+            self._hooks.on_state_change(self)  # the peer may now need reports that it used to get directly
         self._apply_backpressure()
 
-    def _events(self, data: bytes) -> None:
+    def _on_event_bytes(self, data: bytes) -> None:
         self._execute(self.session.events_untrusted(data, self._now_ms()))
         self._apply_backpressure()
         self._verify_ahead.begin(self.session.queued)
@@ -230,18 +230,18 @@ class SessionDriver:
         else:
             self.link.resume()
 
-    def _closed(self, code: CloseCode | None, reason: str, local: bool) -> None:
+    def _on_closed(self, code: CloseCode | None, reason: str, local: bool) -> None:
         self._timer.cancel()
-        if self._deadline is not None:
-            self._deadline.cancel()
+        if self._hello_timeout is not None:
+            self._hello_timeout.cancel()
         self._link_closed.set()
         self.session.send_bye(code or CloseCode.DONE, reason)  # stops running jobs from producing further effects
         self._verify_ahead.begin(())
-        ending = SessionEnd(code, self._fault or self._bye_reason or reason, local)
-        self._say(LogEvent.LINK_DOWN, code=ending.name, by=ending.by, reason=ending.reason)
-        self._hooks.ended(self, ending)
+        ending = SessionEnd(code, self._local_error or self._bye_reason or reason, local)
+        self._log(LogEvent.LINK_DOWN, code=ending.name, by=ending.by, reason=ending.reason)
+        self._hooks.on_end(self, ending)
 
-    def _say(self, event: LogEvent, **values: str) -> None:
+    def _log(self, event: LogEvent, **values: str) -> None:
         """Log an event about this peer."""
         log_event(logger, logging.INFO, event, trace=False, peer=short_text(self.peer), **values)
 
@@ -262,13 +262,13 @@ class SessionDriver:
                     self._bye_reason = reason
                 case PeerWatermarks():
                     self._schedule_watermark_save()
-                    self._hooks.moved(self)
+                    self._hooks.on_state_change(self)
                 case PeerHello():
                     self._on_hello(effect)
                 case PeerCompares(frame) | PeerProgress(frame):
                     self._dispatch_untrusted(frame)
                 case PeerIrohRecords(frame):
-                    self._hooks.iroh_records(self, frame)
+                    self._hooks.on_iroh_records(self, frame)
                 case Notice(kind, text):
                     self._queue_notice(kind, text)
                 case Commit():
@@ -287,13 +287,14 @@ class SessionDriver:
     def _dispatch_untrusted(self, frame: CompareFrame | Progress) -> None:
         try:
             if isinstance(frame, Progress):
-                self._hooks.progress(self, frame)
+                self._hooks.on_progress(self, frame)
             else:
-                self._hooks.compared(self, frame)
+                self._hooks.on_comparison(self, frame)
         except ProtocolError as error:
             self.link.close(error.code, str(error))
 
     def _on_hello(self, effect: PeerHello) -> None:
+        """Record the tables and features that the peer asks for in its first frame, and notify the network."""
         self.offered = PeerFilter.of(effect.hello, effect.scope, effect.features)
         self.clock_offset_ms = effect.clock_offset_ms
         self.link.boot = effect.hello.boot
@@ -304,33 +305,35 @@ class SessionDriver:
             )
         )
         self._spawn(self._report_backlog())  # staging can take a while, and the peer can prepare meanwhile
-        self._say(LogEvent.LINK_UP, address=self.link.remote_address)
-        self._hooks.greeted(self, effect)
+        self._log(LogEvent.LINK_UP, address=self.link.remote_address)
+        self._hooks.on_hello(self, effect)
 
     # --- writer jobs, all in this peer's lane
 
     async def _open(self) -> None:
-        await self._hooks.started(self)
+        """Load the stored stream state, send our hello, and start the timeout for the peer's."""
+        await self._hooks.on_start(self)
         state = await self._storage.write(
             lambda engine: session_setup.open_link(engine.context, self.peer, PATH), self.peer
         )
-        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._on_hello_timeout)
+        self._hello_timeout = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._on_hello_timeout)
         self._execute(self.session.start(state, self._now_ms()))
         self._apply_backpressure()
 
     async def _request_own_history(self, job: RolledBack) -> None:
         """Ask the peer for the events that this node lost by being restored from an old copy (profile §8.8)."""
         if job.claimed is not None:
-            self._hooks.rolled_back(self)
+            self._hooks.on_rollback(self)
         requests = await self._storage.write(
             lambda engine: session_setup.request_own_history(
                 engine.context, self.peer, PATH, everything=job.everything
             ),
             self.peer,
         )
-        self.requests(requests)
+        self.send_requests(requests)
 
     async def _commit(self, job: Commit, pending: dict[int, PendingResults]) -> None:
+        """Wait for the signature checks of received frames, store the frames, and let the session acknowledge them."""
         checked = await verified(pending)
         result = await self._storage.write(
             lambda engine: run_commit(engine.context, self.peer, job, checked), self.peer
@@ -338,7 +341,7 @@ class SessionDriver:
         self._execute(self.session.committed(result, self._now_ms()))
         self._apply_backpressure()
         if result is not None:
-            self._hooks.committed(self, result)
+            self._hooks.on_commit(self, result)
 
     def _submit_outbound(self, job: OutboundJob) -> Awaitable[Reply]:
         """Queue a job of the outbound stream. It has its place in the queue when this returns."""
@@ -357,7 +360,7 @@ class SessionDriver:
         except CorruptStateError as error:
             reply = stream_failed(error)
         self._execute(reply(self.session, self._now_ms()))
-        self._hooks.moved(self)
+        self._hooks.on_state_change(self)
         if self._backlog_reports.should_count(self.session.in_flight, self._now_ms()):
             await self._report_backlog()
 
@@ -382,13 +385,16 @@ class SessionDriver:
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
         """Store the records if they admit the peer (profile §7.2) or prove that this device is retired (§9.5)."""
         peer, key = self.peer, self.link.public_key
-        if self.link.admitted and await self._storage.transact(
-            lambda context, tx: accept_retirement_untrusted(context, tx, records, site=context.site, peer=peer), peer
-        ):
-            self._hooks.retired(self)
-        elif self.link.admitted or await self._storage.transact(
-            lambda context, tx: accept_introduction_untrusted(context, tx, records, site=peer, public_key=key), peer
-        ):
+
+        def proves_our_retirement(context: Context, tx: Tx) -> bool:
+            return accept_retirement_untrusted(context, tx, records, site=context.site, peer=peer)
+
+        def proves_its_membership(context: Context, tx: Tx) -> bool:
+            return accept_introduction_untrusted(context, tx, records, site=peer, public_key=key)
+
+        if self.link.admitted and await self._storage.transact(proves_our_retirement, peer):
+            self._hooks.on_retirement_proof(self)
+        elif self.link.admitted or await self._storage.transact(proves_its_membership, peer):
             self.link.admit()
         else:
             self.link.close(CloseCode.NOT_A_MEMBER, "the presented records do not make this site a member")
@@ -423,12 +429,15 @@ class SessionDriver:
             self._spawn(self._store_watermarks())
 
     async def _store_watermarks(self) -> None:
+        """Store the watermarks that the peer has reported, pausing between writes, until there are no new ones."""
+
         def store(watermarks: Mapping[GroupName, PeerWatermark], first: bool, context: Context, tx: Tx) -> None:
             save_peer_watermarks_untrusted(context, tx, self.peer, watermarks, anew=first)
 
         # The first report on a connection replaces the stored one, even if it is empty.
         while (watermarks := self.session.drain_peer_watermarks()) or not self._watermarks_saved:
-            first, self._watermarks_saved = not self._watermarks_saved, True
+            first = not self._watermarks_saved
+            self._watermarks_saved = True
             await self._storage.transact(partial(store, watermarks, first), self.peer)
             await self._sleep_unless_closed(WATERMARK_PAUSE_S)
         self._saving_watermarks = False
@@ -467,27 +476,27 @@ class SessionDriver:
             self.link.close(error.code, str(error))
         except MeshError as error:
             log_event(logger, logging.ERROR, LogEvent.LINK_FAULT, peer=short_text(self.peer), reason=str(error))
-            self._fault = self._fault or str(error)
+            self._local_error = self._local_error or str(error)
             self.link.close(CloseCode.INTERNAL, "internal error")
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.LINK_FAULT, trace=True, peer=short_text(self.peer))
             self.link.close(CloseCode.INTERNAL, "internal error")
 
 
-def live_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
+def updated_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
     """Return `before` updated from a connection, for `status` and `wait`. `PeerState` describes the fields."""
-    greeted = driver.session.hello is not None
+    has_hello = driver.session.hello is not None
     return replace(
         before,
-        linked=greeted and not driver.link.closed,
+        linked=has_hello and not driver.link.closed,
         address=driver.link.remote_address,
         transport=driver.link.route.value,
         opened_by_us=driver.link.opened_by_us,
         note="",
-        told=dict(driver.session.peer_watermarks),
+        watermarks=dict(driver.session.peer_watermarks),
         newest=None if driver.session.peer_sent_watermarks else before.newest,
         awaits_backlog=driver.session.awaits_backlog,
-        offered=driver.offered if greeted else None,
+        offered=driver.offered if has_hello else None,
         links=driver.session.peer_links or frozenset(),
         stopped=before.stopped if driver.session.stopped is None else driver.session.stopped,  # outlasts a connection
         incoming=driver.session.incoming,

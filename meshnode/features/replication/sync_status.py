@@ -1,7 +1,7 @@
 """The delivery operations `sync-state`, `frontier` and `request-sync`.
 
-`heard` is the in-memory state of peers. A *path* is a way of delivery, by connection or by bundle, and has its own
-cursors. The *frontier* is this node's vector clock (profile §8.10).
+A *path* is a way of delivery, by connection or by bundle, and has its own cursors. The *frontier* is this node's vector
+clock (profile §8.10).
 """
 
 from __future__ import annotations
@@ -54,21 +54,19 @@ def select_peers(tx: Tx, membership: Membership, own: bytes, named: str | None) 
 
 
 def sync_states(
-    tx: Tx, members: Sequence[Member], heard: Mapping[bytes, PeerState], now_ms: int
+    tx: Tx, members: Sequence[Member], peer_states: Mapping[bytes, PeerState], now_ms: int
 ) -> list[SyncStateView]:
     """Return each member's stream state in site order, with a second entry if bundles were exchanged."""
     rows = peers.read_all(tx)
     tables = ("meshnode_outbound", "meshnode_inbound")
     bundled = {each.peer for name in tables for each in outbound_stream.streams(tx, name) if each.path == BUNDLE_PATH}
     views = []
-    for each in members:
-        name = rows[each.site].name if each.site in rows else each.name
-        state = heard.get(each.site, PeerState())
-        views += [
-            _view(tx, each, path, name, state, now_ms)
-            for path in (PATH, BUNDLE_PATH)
-            if path == PATH or each.site in bundled
-        ]
+    for member in members:
+        name = rows[member.site].name if member.site in rows else member.name
+        state = peer_states.get(member.site, PeerState())
+        views.append(_sync_state_view(tx, member, PATH, name, state, now_ms))
+        if member.site in bundled:
+            views.append(_sync_state_view(tx, member, BUNDLE_PATH, name, state, now_ms))
     return views
 
 
@@ -118,11 +116,12 @@ def _request_view(member: Member, request: Request, linked: bool) -> AskedView:
         name=member.name,
         linked=linked,
         id=request.id.hex(),
-        table=_table(request.schema, request.table),
+        table=_table_pattern(request.schema, request.table),
     )
 
 
-def _view(tx: Tx, member: Member, path: str, name: str, peer_state: PeerState, now_ms: int) -> SyncStateView:
+def _sync_state_view(tx: Tx, member: Member, path: str, name: str, peer_state: PeerState, now_ms: int) -> SyncStateView:
+    """Describe the streams to and from one member on one path. In-memory state applies only to connections (PATH)."""
     state = sync_state(tx, member.site, path, offered_to(tx, member.site, peer_state), now_ms, peer_state.links)
     if path == PATH and peer_state.stopped and peer_state.stopped not in state.faults:
         state.faults.append(peer_state.stopped)
@@ -157,21 +156,24 @@ def _view(tx: Tx, member: Member, path: str, name: str, peer_state: PeerState, n
     )
 
 
-def _last_error(tx: Tx, member: Member, heard: PeerState, state: SyncState) -> str:
-    return state.faults[-1] if state.faults else heard.note or notices.latest_of(tx, member.site, _ERRORS)
+def _last_error(tx: Tx, member: Member, peer_state: PeerState, state: SyncState) -> str:
+    """Return the most relevant error: a damaged stream, else the last connection failure, else a stored notice."""
+    return state.faults[-1] if state.faults else peer_state.note or notices.latest_of(tx, member.site, _ERRORS)
 
 
 def _describe_request(request: Request) -> str:
     if request.what == WHAT_SITE:
         return f"site {short_text(request.site or b'')}"
-    return f"table {_table(request.schema, request.table)}"
+    return f"table {_table_pattern(request.schema, request.table)}"
 
 
 def _describe_backfill(wanted: BackfillSelector) -> str:
-    return f"site {short_text(wanted.author)}" if wanted.author else f"table {_table(wanted.schema, wanted.name)}"
+    return (
+        f"site {short_text(wanted.author)}" if wanted.author else f"table {_table_pattern(wanted.schema, wanted.name)}"
+    )
 
 
-def _table(schema: str | None, name: str | None) -> str:
+def _table_pattern(schema: str | None, name: str | None) -> str:
     """Format a table name, using scope syntax for wildcards."""
     if WILDCARD in (schema, name):
         return WILDCARD if schema == name else f"{schema}.{name}"

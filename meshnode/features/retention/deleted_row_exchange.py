@@ -1,7 +1,7 @@
 """Fetch from members the last values of the deleted rows that conflicts may bring back (profile §28).
 
-Compaction may have dropped those values here. A `SessionDriver` is the connection to one member, and its `compare`
-method sends a frame. `deleted_rows.py` decides what to ask and to answer.
+Compaction may have dropped those values here. A `SessionDriver` is the connection to one member.
+`deleted_rows.py` decides what to ask and to answer.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class DeletedRowExchange:
             self._serving[driver] += 1
             self._tasks.spawn(self._answer(driver, frame))
         else:
-            driver.compare(DeletedResponse(frame.id, ()))
+            driver.send_comparison(DeletedResponse(frame.id, ()))
 
     def ended(self, driver: SessionDriver) -> None:
         """Stop waiting for answers on a closed connection."""
@@ -139,7 +139,7 @@ class DeletedRowExchange:
         """Send a request and return its answers, or none if it times out or the connection closes."""
         answer = self._awaited[driver, request.id] = asyncio.get_running_loop().create_future()
         try:
-            driver.compare(request)
+            driver.send_comparison(request)
             with suppress(TimeoutError):
                 async with asyncio.timeout(ANSWER_S):
                     return () if driver.link.closed else await answer
@@ -163,7 +163,7 @@ class DeletedRowExchange:
                 answers = await self._storage.read(read)
         finally:
             self._serving -= Counter([driver])
-            driver.compare(DeletedResponse(request.id, answers))
+            driver.send_comparison(DeletedResponse(request.id, answers))
 
 
 def _first_page(rows: Sequence[DeletedRow]) -> tuple[DeletedRow, ...]:

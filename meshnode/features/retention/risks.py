@@ -110,11 +110,11 @@ def _unconfirmed(mesh: MeshSnapshot, member: bytes, entry: TableEntry, authors: 
     """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
     schema, table = entry.schema, entry.name
     try:
-        if not offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains(schema, table):
+        if not offered_to(mesh.tx, member, mesh.peer_states.get(member, PeerState())).scope.contains(schema, table):
             return
         delivery = PeerDelivery(mesh.tx, member)
         for author in set(authors) - {member}:
-            reported = mesh.told[member].get((author, schema, table))
+            reported = mesh.peer_watermarks[member].get((author, schema, table))
             if (
                 first := delivery.first_unconfirmed((author, schema, table), reported.hlc if reported else ZERO)
             ) is not None:

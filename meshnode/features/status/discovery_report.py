@@ -159,7 +159,7 @@ def _announcement(seen: SeenAnnouncement) -> AnnouncementView:
 def _member(
     mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], scan: DiscoverySnapshot, disabled_reason: str
 ) -> FoundMemberView:
-    peer = mesh.heard.get(member.site, PeerState())
+    peer = mesh.peer_states.get(member.site, PeerState())
     retired = member.cutoff is not None
     reason = scan.dialing.get(member.site, DialReason(DialState.NO_TARGET))
     skip_reason = RETIRED if retired and reason.state is not DialState.LINKED else disabled_reason

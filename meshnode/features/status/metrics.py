@@ -94,7 +94,7 @@ def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
     tables = row_queries.table_views(tx)
     lag_ms, peers = {}, peer_views(mesh)[:PEERS_SHOWN]
     for member, peer in zip(mesh.others(), peers, strict=False):
-        offered = offered_to(tx, member.site, mesh.heard.get(member.site, _NO_PEER_STATE))
+        offered = offered_to(tx, member.site, mesh.peer_states.get(member.site, _NO_PEER_STATE))
         oldest = None
         if member.cutoff is None and (peer.behind or peer.reported_ms is None):
             oldest = oldest_unacknowledged_ms(tx, member.site, PATH, offered, mesh.now_ms)

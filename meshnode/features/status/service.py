@@ -72,7 +72,7 @@ class StatusService:
         if not self._runtime.running:
             return collect_metrics(await self._mesh.read(read_stored_metrics), path)
         network, states = self._mesh.network, self._mesh.peer_states
-        links = {driver.peer: link_metrics(driver) for driver in network.live()} if network else {}
+        links = {driver.peer: link_metrics(driver) for driver in network.open_drivers()} if network else {}
         live = RuntimeMetrics(links, network.handshaking if network else 0, storage.jobs_waiting())
         # A separate connection keeps a scraper from delaying other readers.
         stored = await storage.read_isolated(lambda tx: read_stored_metrics(self._mesh.snapshot(tx, states)))

@@ -68,7 +68,7 @@ async def test_forged_old_and_malformed_records_are_ignored(tmp_path):
             seal_iroh_record(SiteKey(other.public_key, key.site, other.secret), mesh_id, SECOND, 4),
             seal_iroh_record(other, mesh_id, SECOND, 5),
         ]
-        b._network.driver_to(site_of(a)).iroh_records(IrohRecords((b"garbage", *(each.data for each in records))))
+        b._network.driver_to(site_of(a)).send_iroh_records(IrohRecords((b"garbage", *(each.data for each in records))))
         await learns(a, key.site, FIRST)
         assert await stored(a) == [records[0].data]
 
@@ -77,7 +77,7 @@ async def test_a_device_overrides_its_own_record_from_the_future(tmp_path):
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b", invite=await invite(a)) as b:
         await links_to(b, "a")
         future = seal_iroh_record(b._mesh.settings.key, b._mesh.settings.mesh_id, FIRST, 2 * wall_ms())
-        b._network.driver_to(site_of(a)).iroh_records(IrohRecords((future.data,)))
+        b._network.driver_to(site_of(a)).send_iroh_records(IrohRecords((future.data,)))
         await learns(a, site_of(b), FIRST)
         await b.set_online(False)
         await b.set_online(True)

@@ -191,7 +191,7 @@ class Heard:
 
     def say(self, *frames: CompareFrame) -> None:
         for each in frames:
-            self.driver.compare(each)
+            self.driver.send_comparison(each)
 
     async def next(self) -> CompareFrame:
         async with asyncio.timeout(60):

@@ -147,14 +147,14 @@ async def test_a_member_without_the_feature_is_not_asked(mesh, monkeypatch):
 
 def write_in_every_round(a, monkeypatch, rounds=10_000):
     exchange, numbers = a._network.comparisons._checksums, iter(range(100, 100 + rounds))
-    checksums = exchange._checksums
+    checksums = exchange._own_checksums
 
     async def after_another_write(driver, request):
         for row in map(note, islice(numbers, 1)):
             await a.put(TABLE, row.key, row.columns)
         return await checksums(driver, request)
 
-    monkeypatch.setattr(exchange, "_checksums", after_another_write)
+    monkeypatch.setattr(exchange, "_own_checksums", after_another_write)
 
 
 async def test_a_member_that_keeps_writing_does_not_keep_the_wait_from_ending(mesh, monkeypatch):

@@ -95,7 +95,7 @@ def ordered_by_wall_clock():
 
 def any_event_confirms_its_group():
     return patch.object(
-        ReportReader, "_missing", lambda _self, ours, theirs, _days: 0 if theirs.events else ours.events
+        ReportReader, "_count_unconfirmed", lambda _self, ours, theirs, _days: 0 if theirs.events else ours.events
     )
 
 

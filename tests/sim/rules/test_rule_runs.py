@@ -42,7 +42,7 @@ def write_backs_outlast_wait():
 
     with (
         patch.object(write_backs.WriteBacks, "finish", late),
-        patch.object(ReplicationService, "_merges_done", AsyncMock(return_value=0)),
+        patch.object(ReplicationService, "_merge_count", AsyncMock(return_value=0)),
     ):
         yield
 
