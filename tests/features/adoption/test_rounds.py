@@ -174,12 +174,12 @@ def test_the_shortcut_for_new_rows_decides_like_the_general_path(is_adopted, tmp
     INSERT INTO person VALUES ('dangling', 9, 'nobody', x'00'), ('infinite', 1, NULL, 9e999),
         ('not UTF-8', 1, NULL, CAST(x'ff' AS TEXT)), ('large', 1, NULL, zeroblob(2000000))
     """
-    decide, write_new, taken = signing._RowSigner.decide, signing._RowSigner._write_new, []
+    decide, shortcut, taken = signing._RowSigner.decide, signing._RowSigner._try_simple_insert, []
 
     def decide_both_ways(signer, unsigned):
         general = copy(signer)
-        general._outcome, general._write_new = deepcopy(signer._outcome), lambda *_: False
-        signer._write_new = lambda *args: taken.append(write_new(signer, *args)) or taken[-1]
+        general._outcome, general._try_simple_insert = deepcopy(signer._outcome), lambda *_: False
+        signer._try_simple_insert = lambda *args: taken.append(shortcut(signer, *args)) or taken[-1]
         outcome = decide(signer, unsigned)
         assert outcome == decide(general, unsigned)
         return outcome

@@ -40,7 +40,7 @@ def _thrown_away(action: Action) -> Patch:
             page.finish(row, in_file)
         return original(workspace, page, row, *more)
 
-    return _around(signing, "_settle", settle)
+    return _around(signing, "_sign_row", settle)
 
 
 def updates_thrown_away() -> Patch:

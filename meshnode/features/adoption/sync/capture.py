@@ -67,19 +67,18 @@ class Capture:
         `moved` has the keys that a row has left or taken in an UPDATE.
         """
         table, displaced = self._table, []
-        replaced = self._replaced(rows, moved)
+        replaced = self._reused_keys(rows, moved)
         for row in rows:
             if not is_trackable(self._workspace, table, row):
                 continue
             note = row.note or Note(self._workspace.now_ms)
-            self._read(row.key, row.values, note, is_replaced=row.key in replaced)
+            self._capture_key(row.key, row.values, note, is_replaced=row.key in replaced)
             claims = table.checks.claims(row.values) if row.values and table.app.indexes else []
-            for claim in filter(None, (each.claim_in(claims) for each in table.app.indexes)):
-                keys = (
-                    table.app.key_of(base.view)
-                    for _, base in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER)
-                )
-                displaced += [FileRow(key, None, Note(note.written_ms)) for key in keys if key != row.key]
+            for claim in filter(None, (index.claim_in(claims) for index in table.app.indexes)):
+                for _, holder in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER):
+                    key = table.app.key_of(holder.view)
+                    if key != row.key:
+                        displaced.append(FileRow(key, None, Note(note.written_ms)))
         return displaced
 
     def forget(self, keys: Iterable[bytes]) -> None:
@@ -88,47 +87,52 @@ class Capture:
             base_rows.replace(self._tx, (self._table.no, key), base_rows.get(self._tx, (self._table.no, key)), None)
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", (self._table.no, key))
 
-    def _replaced(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
-        """Return the keys that were deleted and have gone to another row. A migration only copies its rows."""
+    def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
+        """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
         table = self._table
         deleted = [row for row in rows if row.note and row.note.deleted_ms is not None]
-        if self._migration is not None or not any(row.values for row in deleted):
+        if self._migration is not None or not any(row.values for row in deleted):  # a migration only copies rows
             return set()
-        claims = ((row, table.app.uniques[0].claim(row.key)) for row in deleted if limits.is_valid_key(row.key))
-        with_base = [(row, found) for row, claim in claims if (found := base_rows.holder(self._tx, table.no, claim))]
-        changed = [
-            (row, base.view)
-            for row, (_, base) in with_base
-            if row.values and differing(row.values, base.view, table.app.columns)
-        ]
-        replaced = {row.key for row in deleted if row.key in moved}
-        if not changed:
-            return replaced
-        likeness = Likeness(self._tx, table, (found for _, found in with_base))
-        return replaced | {row.key for row, old in changed if not likeness.is_same_row(old, row.values or {})}
+        former_rows = []
+        changed = []  # the key, old values and new values of each row that came back different
+        for row in deleted:
+            if not limits.is_valid_key(row.key):
+                continue
+            if found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
+                former_rows.append(found)
+                _, base = found
+                if row.values and differing(row.values, base.view, table.app.columns):
+                    changed.append((row.key, base.view, row.values))
+        reused = {row.key for row in deleted if row.key in moved}  # an UPDATE of the key leaves no doubt
+        if changed:
+            likeness = Likeness(self._tx, table, former_rows)
+            reused.update(key for key, old, new in changed if not likeness.is_same_row(old, new))
+        return reused
 
-    def _read(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
+    def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
         """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
         table = self._table
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
-            self._note_skipped((table.no, found[0]), note)
-            if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, found[1]):
-                found = self._as_unseen(*found)
-            same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
+            stored_key, base = found
+            row = (table.no, stored_key)
+            self._record_write_span(row, note)
+            if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, base):
+                base = self._as_unseen(stored_key, base)
+            same_key = table.app.key_of(base.view) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)
             # Another row under a reused id needs a new birth token, so it is a delete and an insert.
             if values is not None and same_key and not (is_replaced and table.is_numbered):
-                self._update(found, values, note, is_replaced=is_replaced)
+                self._update(stored_key, base, values, note, is_replaced=is_replaced)
                 return
-            if values is not None or same_key:
-                gone = replace(found[1], hidden=Hidden.DELETED, claims=[], parents=[], unsigned=Unsigned(Action.DELETE))
-                self._save((table.no, found[0]), found[1], gone, note.deleted_ms or note.written_ms)
+            if values is not None or same_key:  # a missing key 'A' must not delete the row 'a'
+                gone = replace(base, hidden=Hidden.DELETED, claims=[], parents=[], unsigned=Unsigned(Action.DELETE))
+                self._save(row, base, gone, note.deleted_ms or note.written_ms)
         if values is not None:
             self._insert(values, note)
 
-    def _as_unseen(self, key: bytes, base: BaseRow) -> tuple[bytes, BaseRow]:
+    def _as_unseen(self, key: bytes, base: BaseRow) -> BaseRow:
         """Return a base in which other devices' values count as unseen, so that overwriting them is a conflict.
 
         This is for an id that sync has just given to another row: the application may still have meant the former one.
@@ -139,7 +143,7 @@ class Capture:
         theirs = {name for name in self._table.app.columns if name in ranks and ranks[name][SITE_OF_RANK] != site}
         # A value that is missing from the base counts as one that the file has never shown.
         values = {name: value for name, value in base.values.items() if name not in theirs}
-        return key, replace(base, values=values, kept={**{name: base.own.get(name) for name in theirs}, **base.kept})
+        return replace(base, values=values, kept={**{name: base.own.get(name) for name in theirs}, **base.kept})
 
     def _insert(self, values: Values, note: Note) -> None:
         """Give a new row a replicated key and a base, and queue it for signing."""
@@ -151,16 +155,16 @@ class Capture:
         if table.token is not None and table.token not in key:
             key[table.token] = insert_token(workspace, key, note.inserted_ms or note.written_ms)
         row = (table.no, table.encode_key(key))
-        self._note_skipped(row, note)
+        self._record_write_span(row, note)
         before = base_rows.get(self._tx, row)
         action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
         unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)
         self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
-    def _update(self, found: tuple[bytes, BaseRow], values: Values, note: Note, *, is_replaced: bool) -> None:
-        """Record the changes to a row that has a base, on top of any that are not signed yet."""
-        table, before = self._table, found[1]
+    def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
+        """Record in a row's base that the file now has `values`, and queue the row if there is something to sign."""
+        table, binding = self._table, self._binding
         changed = differing(values, before.view, table.app.columns)
         after = replace(
             before,
@@ -168,48 +172,59 @@ class Capture:
             mapped={name: value for name, value in before.mapped.items() if name not in changed},
             claims=table.checks.claims(values | exemptions.still_valid(table.app.undeclared, before, changed)),
         )
-        after.parents = sorted(
-            {*self._workspace.parent_claims(table, values), *self._workspace.parent_claims(table, after.own)}
-        )
-        unsigned = before.unsigned or Unsigned(Action.UPDATE)
+        # A checkout may have redirected a foreign key, so index the parents in the file and those in the mesh.
+        parent_claims = self._workspace.parent_claims
+        after.parents = sorted({*parent_claims(table, values), *parent_claims(table, after.own)})
         written, unproven = self._classify(values, before, changed)
-        if self._binding.shared:  # columns that have just stopped being local
-            unset = self._never_set(found[0], values)
-            written = [name for name in (*written, *self._binding.shared) if name not in unset]
+        if binding.shared:  # columns that have just stopped being local count as written, if they were ever set
+            unset = self._never_set(key, values)
+            written = [name for name in (*written, *binding.shared) if name not in unset]
         if unproven:  # signing compares the dropped columns with the store's, even those that were null
-            dropped = (name for name in self._binding.dropped if name not in self._binding.renamed.values())
+            dropped = (name for name in binding.dropped if name not in binding.renamed.values())
             after.values = {**dict.fromkeys(dropped), **before.values}
-        recreated = is_replaced and unsigned.action is Action.UPDATE
+        earlier = before.unsigned or Unsigned(Action.UPDATE)
+        recreated = is_replaced and earlier.action is Action.UPDATE
         has_new_rule = any(each.claim_in(after.claims) != each.claim_in(before.claims) for each in table.app.undeclared)
-        # Even without a changed value, signing may have to write an exemption or name another parent.
+        # Even without a changed value, signing may have to exempt the row from a unique rule, or name another parent.
         if written or unproven or recreated or has_new_rule or set(after.parents) != set(before.parents):
-            after.unsigned = Unsigned(
-                Action.RECREATE if recreated else unsigned.action,
-                list(dict.fromkeys([*unsigned.written, *written])),
-                [name for name in dict.fromkeys([*unsigned.unproven, *unproven]) if name not in written],
-                exact=self._migration is not None
-                and self._migration.exact
-                and (unsigned.exact or not unsigned.unproven),
-                postponed=[name for name in unsigned.postponed if name not in changed],
-                nulls=[name for name in unsigned.nulls if name not in changed],
-            )
+            after.unsigned = self._combine(earlier, changed, written, unproven)
+            if recreated:
+                after.unsigned.action = Action.RECREATE
         if changed or after != before:
-            self._save((table.no, found[0]), before, after, note.written_ms)
+            self._save((table.no, key), before, after, note.written_ms)
+
+    def _combine(self, earlier: Unsigned, changed: list[str], written: list[str], unproven: list[str]) -> Unsigned:
+        """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`."""
+        is_only_migration = self._migration is not None and self._migration.exact
+        return Unsigned(
+            earlier.action,
+            written=list(dict.fromkeys([*earlier.written, *written])),
+            unproven=[name for name in dict.fromkeys([*earlier.unproven, *unproven]) if name not in written],
+            exact=is_only_migration and (earlier.exact or not earlier.unproven),  # it must hold for both changes
+            # These two describe a cell's former value.
+            postponed=[name for name in earlier.postponed if name not in changed],
+            nulls=[name for name in earlier.nulls if name not in changed],
+        )
 
     def _never_set(self, key: bytes, values: Values) -> list[str]:
-        """Return the formerly local columns that this device has not set, which yield to another device's value."""
+        """Return the formerly local columns that this device has not set, which yield to another device's value.
+
+        Such a cell still has the value from when its column last synced, or the placeholder that a checkout inserted.
+        """
         table, stored = self._table, store_rows.load(self._tx, self._table, key)
-        known = {*self._workspace.implied_defaults(table), *(stored.values if stored else ())}
+        has_mesh_value = {*self._workspace.implied_defaults(table), *(stored.values if stored else ())}
         writes = [event.columns or {} for event in whole_rows.history(self._tx, table.no, key)]
+        unset = []
+        for name in self._binding.shared:
+            value, logged = values[name], [each[name] for each in writes if name in each]
+            is_superseded = len(logged) >= 2 and same_value(value, logged[-2])
+            is_placeholder = same_value(value, self._arrival_values[name])
+            # If the mesh has no value, other files need even a placeholder, unless it is null.
+            if is_superseded or (is_placeholder and (name in has_mesh_value or value is None)):
+                unset.append(name)
+        return unset
 
-        def is_unset(name: str, value: Any) -> bool:
-            replaced = [each[name] for each in writes if name in each][-2:-1]  # what it had when it became local
-            arrived = [self._arrival_values[name]] if name in known or value is None else []
-            return any(same_value(value, each) for each in (*replaced, *arrived))
-
-        return [name for name in self._binding.shared if is_unset(name, values[name])]
-
-    def _note_skipped(self, row: RowId, note: Note) -> None:
+    def _record_write_span(self, row: RowId, note: Note) -> None:
         """Record the span of a row's noted writes, so that history can say that versions in it were never signed."""
         skipped_versions.record(self._tx, row, note.first_ms or note.written_ms, note.written_ms)
 
@@ -223,10 +238,10 @@ class Capture:
         new = [
             name
             for name in added
-            if name in self._binding.once_dropped
-            or self._binding.dropped  # even a default may be computed from one of those
-            or (name in renamed and renamed[name] in before.own)
-            or (values[name] is None and name in defaults)
+            if name in self._binding.once_dropped  # the store has the values of an earlier column with this name
+            or self._binding.dropped  # even a default may be computed from a dropped column
+            or (name in renamed and renamed[name] in before.own)  # its value is still under the former name
+            or (values[name] is None and name in defaults)  # they would show the default
             or (name in changed and not same_value(values[name], implied.get(name)))
         ]
         return (old, new) if self._migration is None else ([], [*old, *new])
@@ -240,14 +255,14 @@ class Capture:
         for claim in sorted(held.symmetric_difference(after.claims)):
             for role, other in base_rows.dependents(self._tx, row[0], claim):
                 if other != row and role is Role.CHILD:
-                    self._affect(other, at_ms)
+                    self._queue_child(other, at_ms)
                 elif other != row:
                     pending_rows.add(self._tx, [other])
         if before is not None and before.aliases:
             rivals = base_rows.linked_to_any(self._tx, row[0], before.aliases, Role.ALIAS, Role.RIVAL)
             pending_rows.add(self._tx, rivals)
 
-    def _affect(self, row: RowId, at_ms: int) -> None:
+    def _queue_child(self, row: RowId, at_ms: int) -> None:
         """Queue a child whose parent has appeared or gone: for checkout if it is hidden, or else for signing."""
         base = base_rows.get(self._tx, row)
         if base is None or row[0] not in self._workspace.tables:

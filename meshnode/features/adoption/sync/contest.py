@@ -13,7 +13,7 @@ column, *confirmed* once two devices have made it. A *doubt* is a possible confl
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any
 
 import msgspec
@@ -62,7 +62,11 @@ def is_derived(binding: Binding, base: BaseRow, name: str) -> bool:
 
 
 class Contest:
-    """The decisions about one row, which was changed at `at_ms`. What loses is added to `losers`."""
+    """The decisions about one row, which the application changed at `at_ms`. What loses is added to `losers`.
+
+    `base.values` is the store's row as the file last saw it, so a cell in which `stored` differs from it is unseen, and
+    a column that it lacks is new. In arguments, `value` is the file's, and `rank` identifies the write of the store's.
+    """
 
     def __init__(
         self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, at_ms: int, losers: Losers
@@ -80,52 +84,55 @@ class Contest:
         self._latest = workspace.latest_columns(self._table)
 
     def delete_wins(self) -> bool:
-        """Return whether the file's delete beats the edits that it has not seen."""
+        """Return whether the file's delete beats the edits that it has not seen, and record their conflict."""
         stored = self._stored
-        edited = [
-            name
-            for name in differing(stored.values, self._base.values, self._table.app.columns)
-            # A cell without an event has been cleared, unless its value is still under a former name.
-            if name in stored.values or (stored.whole and name not in self._binding.renamed)
-            if name not in self._latest and not self._yields(name, stored.newest([name]))
-        ]
+        unseen = differing(stored.values, self._base.values, self._table.app.columns)
+        edited = [name for name in unseen if self._conflicts_with_delete(name)]
         if not edited:
             return True
-        rank = stored.newest(edited)
-        self._losers.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
+        self._losers.conflicts.append((None, None, Version(stored.newest(edited), without_internal(stored.values))))
         seems_generated = self._provenance.seems_generated
-        typed = [name for name in edited if not seems_generated(name, stored.newest([name]), stored.values.get(name))]
+        by_user = [name for name in edited if not seems_generated(name, stored.newest([name]), stored.values.get(name))]
         # The delete loses only to a later edit by a user, and only if there is a whole row to keep.
-        return not typed or written_ms(stored.newest(typed)) <= self._at_ms or not stored.whole
+        return not by_user or written_ms(stored.newest(by_user)) <= self._at_ms or not stored.whole
+
+    def _conflicts_with_delete(self, name: str) -> bool:
+        """Return whether an unseen difference in a cell is an edit that the file's delete would lose."""
+        stored = self._stored
+        if name not in stored.values and (not stored.whole or name in self._binding.renamed):
+            return False  # no user has cleared it: it went with another delete, or is still under its former name
+        if name in self._latest:
+            return False  # a column with the merge rule `latest` never conflicts
+        return not self._theirs_is_only_migrated(name, stored.newest([name]))
 
     def row_wins(self, unsigned: Unsigned, row: Values) -> bool:
         """Return whether the file's row beats the store's delete."""
-        tombstone = self._stored.state.tombstone or self._stored.latest
-        is_edit = unsigned.action is Action.UPDATE and not self._latest.issuperset(unsigned.written)
-        if unsigned.action is Action.FOUND or is_edit:
+        action, tombstone = unsigned.action, self._stored.state.tombstone or self._stored.latest
+        is_user_edit = action is Action.UPDATE and not self._latest.issuperset(unsigned.written)
+        if action is Action.FOUND or is_user_edit:  # a row found at adoption has no date, so it always loses
             self._losers.conflicts.append((None, row, Version(tombstone, None)))
-            is_later = unsigned.action is Action.UPDATE and written_ms(tombstone) <= self._at_ms
-            return is_later and not self._has_deleted_children()
+            return is_user_edit and written_ms(tombstone) <= self._at_ms and not self._has_deleted_children()
         # A row that a migration inserted stays deleted, if the deleter had run that migration too.
-        is_seed = unsigned.unproven and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
-        if unsigned.action is not Action.UPDATE and not (unsigned.action is Action.INSERT and is_seed):
-            # No file has shown what an edit left of the deleted row, and the insert clears it.
-            edited = [name for name in self._table.app.columns if self._stored.values.get(name) is not None]
-            for name in differing(self._stored.values, row, edited):
-                self.record(name, row.get(name), self._stored.newest([name]))
-            return True
-        # Only a migration or a `latest` column touched the row, so the delete wins. Keep what a user may have typed.
-        names = (name for name in unsigned.unproven if row.get(name) is not None)
-        if changed := {name: row[name] for name in names if not self._is_generated(unsigned, name, row[name])}:
-            self._losers.doubts.append(Doubt(self._row, None, self._ours(row), Version(tombstone, None), changed))
-        return False
+        is_seed = action is Action.INSERT and bool(unsigned.unproven)
+        is_deleted_seed = is_seed and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
+        if action is Action.UPDATE or is_deleted_seed:
+            # Only a migration or a `latest` column touched the row. Keep what a user may have typed meanwhile.
+            names = (name for name in unsigned.unproven if row.get(name) is not None)
+            if changed := {name: row[name] for name in names if not self._ours_is_generated(unsigned, name, row[name])}:
+                self._losers.doubts.append(Doubt(self._row, None, self._ours(row), Version(tombstone, None), changed))
+            return False
+        # An insert wins. It clears any edits that outlived the delete, so those become conflicts.
+        leftovers = [name for name in self._table.app.columns if self._stored.values.get(name) is not None]
+        for name in differing(self._stored.values, row, leftovers):
+            self.record(name, row.get(name), self._stored.newest([name]))
+        return True
 
     def cell_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
         """Return whether the file's value beats the store's, which has this rank."""
         theirs = self._stored.values.get(name)
         if name in unsigned.unproven:
             return self._unproven_wins(unsigned, name, value, rank)
-        if same_value(theirs, self._base.values.get(name)) or self._yields(name, rank):
+        if same_value(theirs, self._base.values.get(name)) or self._theirs_is_only_migrated(name, rank):
             return True
         # The store's value seems to be a migration's conversion of the one that the user edited. The edit wins, and its
         # conflict stays on this device until a second device confirms the sweep.
@@ -175,21 +182,27 @@ class Contest:
     def first_value_wins(self, unsigned: Unsigned, name: str, value: Any) -> bool:
         """Return whether to sign a migration's value for a cell that has no event.
 
-        If the file had not shown an edit to a column that the migration dropped, the edit's author computes the cell.
+        Suppose that it computed `cents` from `price` and dropped `price`. If the file had missed an edit to `price`,
+        the value is outdated, and the edit's author will sign the right one once it has migrated.
         """
-        base, stored = self._base, self._stored
-        missed = [
-            rank
-            for source in (dropped_columns(self._table, base) if is_derived(self._binding, base, name) else ())
-            if (rank := stored.state.columns.get(source)) and self._provenance.order(rank) is Order.OLDER
-            if not same_value(read_cell(self._tx, self._table, stored, source), base.values[source])
-        ]
-        if missed:
-            self._losers.outdated.append(name)
-            if not (unsigned.exact and self._provenance.own_sweep(name, self._site)):
-                theirs = Version(max(missed), None)
-                self._losers.doubts.append(Doubt(self._row, name, self._ours(value), theirs, {name: value}))
-        return not missed
+        missed = list(self._missed_edits_to_dropped()) if is_derived(self._binding, self._base, name) else []
+        if not missed:
+            return True
+        self._losers.outdated.append(name)
+        is_only_migration = unsigned.exact and self._provenance.own_sweep(name, self._site)
+        if not is_only_migration:  # a user may have typed the value
+            theirs = Version(max(missed), None)
+            self._losers.doubts.append(Doubt(self._row, name, self._ours(value), theirs, {name: value}))
+        return False
+
+    def _missed_edits_to_dropped(self) -> Iterator[Rank]:
+        """Yield the writes by older versions of the application to columns that the file dropped before seeing them."""
+        for name in dropped_columns(self._table, self._base):
+            rank = self._stored.state.columns.get(name)
+            if not rank or self._provenance.order(rank) is not Order.OLDER:
+                continue
+            if not same_value(read_cell(self._tx, self._table, self._stored, name), self._base.values[name]):
+                yield rank
 
     def record(self, name: str, value: Any, rank: Rank) -> None:
         """Record a conflict between the file's value and the store's."""
@@ -203,7 +216,7 @@ class Contest:
         return any(state is not None and not state.exists for state in states)
 
     def _unproven_wins(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
-        """Decide about a value that may be outdated, or may come from a migration."""
+        """Return whether the file's unproven value beats the store's. The first rule that applies decides."""
         provenance, binding = self._provenance, self._binding
         order, is_new = provenance.order(rank), name not in self._base.values
         if order.is_ahead:  # the values cannot be compared until this file has that version too
@@ -222,16 +235,16 @@ class Contest:
         if is_new and (wins := self._wins_by_filler(name, value, rank)) is not None:
             return wins
         # Both devices migrated the cell, and only this one started from the latest edit.
-        if provenance.came_with_migration(rank) and self._has_unseen_edit(name, rank):
+        if provenance.came_with_migration(rank) and self._missed_our_edit(name, rank):
             self._record_unless_generated(name, value, rank)
             return True
         # The store's value stays. The row's log will show whether ours is worth a conflict.
-        if not self._is_generated(unsigned, name, value):
+        if not self._ours_is_generated(unsigned, name, value):
             doubt = self._doubt(name, value, rank)._replace(sweep=self._sweep(unsigned, name))
             self._losers.doubts.append(doubt._replace(contests=True, before=self._base.values.get(name)))
         return False
 
-    def _is_generated(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+    def _ours_is_generated(self, unsigned: Unsigned, name: str, value: Any) -> bool:
         """Return whether one of the file's unproven values is known to be the migration's."""
         is_filler = name not in self._base.values and self._provenance.fills(name, value)
         return is_filler or self._provenance.is_confirmed(name, self._sweep(unsigned, name))
@@ -247,7 +260,7 @@ class Contest:
             return None
         return self._provenance.own_sweep(name, self._site)
 
-    def _yields(self, name: str, rank: Rank) -> bool:
+    def _theirs_is_only_migrated(self, name: str, rank: Rank) -> bool:
         """Return whether the store's value is a migration's, and holds no edit that the file has missed."""
         return self._conversions.yields_to_file(name, rank, self._stored.values.get(name), self._base.values)
 
@@ -262,10 +275,10 @@ class Contest:
         if not ours_is_filler and provenance.is_filler(name, rank, theirs):
             return True
         if ours_is_filler or same_value(value, self._binding.fillers.get(name, ...)):
-            if self._may_be_computed(name, rank):
+            if self._may_be_computed(name, rank):  # then ours holds an edit, and wins if no user can have typed theirs
                 self._record_unless_generated(name, value, rank)
                 return provenance.came_with_exact_migration(rank)
-            if not ours_is_filler:
+            if not ours_is_filler:  # it only equals this device's guess at the filler
                 self._losers.doubts.append(self._doubt(name, value, rank))
             return False
         if provenance.seems_filler(name, rank, theirs):  # a guess, so theirs is kept as a conflict
@@ -286,7 +299,7 @@ class Contest:
 
     def _record_unless_generated(self, name: str, value: Any, rank: Rank) -> None:
         """Keep the store's losing value as a conflict, unless it is a migration's result with no unseen edit in it."""
-        if not self._yields(name, rank):
+        if not self._theirs_is_only_migrated(name, rank):
             self.record(name, value, rank)
 
     def _doubt(self, name: str, value: Any, rank: Rank) -> Doubt:
@@ -310,15 +323,20 @@ class Contest:
         latest = read_cell(self._tx, self._table, self._stored, former)
         return same_value(value, self._base.values.get(former)) and not same_value(value, latest)
 
-    def _has_unseen_edit(self, name: str, rank: Rank) -> bool:
+    def _missed_our_edit(self, name: str, rank: Rank) -> bool:
         """Return whether a migration's event missed an edit from here, to the cell or to a column that is now gone."""
         is_edited = has_edited_dropped(self._table, self._stored, self._site, rank)
         if is_edited and is_derived(self._binding, self._base, name):
             return True
+        # An open conflict between that event and this device's shows that the two were concurrent.
         return any(each.theirs.rank == rank and each.ours.site == self._site for each in self._open_conflicts(name))
 
     def _keep_open_conflicts(self, name: str) -> None:
-        """Record a cell's undecided conflicts again, with the converted value as their winner."""
+        """Copy a cell's open conflicts, which signing its migrated value would end, with that value as the winner.
+
+        Conflicts that are derived from ancestry need no copy. Nor do uncertain ones, or those whose loser is a
+        migration's.
+        """
         for each in self._open_conflicts(name):
             loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
             if each.certain and not each.derived and not self._provenance.is_generated(name, loser.rank, loser.value):
@@ -349,7 +367,7 @@ def contested_columns(workspace: Workspace, row: RowId, base: BaseRow, unsigned:
     if not events:
         return []
     if unsigned.action is not Action.UPDATE or any(event.columns is None for event in events):
-        return unsigned.unproven
+        return unsigned.unproven  # an insert or a delete concerns every column
     written = {name for event in events for name in event.columns or ()}
     source_changed = not written.isdisjoint(dropped_columns(workspace.tables[row[0]], base))
     binding = workspace.bindings[row[0]]

@@ -11,6 +11,17 @@ A row's *base* is what the file had when it was last synced, and a *note* is a t
 an extra key column that tells apart rows which got one id on different devices. A file is *released* once
 `meshnode release` has stopped syncing it. In arguments, `own` is the file's row with its foreign keys as the mesh has
 them.
+
+`state.existing` says what is known about the file's rows:
+
+| `Existing`     | The file                                                                    |
+|----------------|-----------------------------------------------------------------------------|
+| `COPY`         | Is a copy of the mesh's data, so one id means one row                       |
+| `MERGE`        | Is a separate database, so its ids mean nothing in the mesh                 |
+| `ASK`          | May be either; the user is asked if it matters                              |
+| `UNIDENTIFIED` | Has taken the place of the file that synced, and may be its backup          |
+| `EDITED`       | Is the one that synced, and was edited while it had no triggers             |
+| `CURRENT`      | Has shown all that the store has, so each noted difference is a new write   |
 """
 
 from __future__ import annotations
@@ -53,7 +64,7 @@ _MAX_CANDIDATES: Final = 64  # any number of rows may break an undeclared rule
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
 
-class _Doubt(msgspec.Struct):
+class _AmbiguousWrite(msgspec.Struct):
     """A written row that differs from the store's. Its note does not say which columns are edits and which outdated."""
 
     columns: list[str]
@@ -80,28 +91,29 @@ class Matcher:
         self._last_id = -LAST_ID - 2  # the last dense id that was given out
         self._root_id = root_id
         self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
-        self._doubts: dict[bytes, _Doubt] = {}
+        self._ambiguous: dict[bytes, _AmbiguousWrite] = {}
         self._inserted: set[bytes] = set()  # the rows that the application may have created itself
         self._indexes: list[Unique] = []
-        self._is_new = False  # the store has no row of the table, so there is nothing to look up
+        self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Give each row a base, and queue it for signing. Raises QuestionError."""
-        self._is_new = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
+        self._store_is_empty = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
         refers_to_itself = any(each.parent == self._table.app.name for each in self._table.app.references)
         for row in rows:
             if not is_trackable(workspace, self._table, row):
                 continue
             if row.values is not None:
-                self._found(workspace, row.values, row.note)
+                self._match_row(workspace, row.values, row.note)
             elif row.note is not None and row.note.deleted_ms is not None:
-                self._deleted(workspace, row.key, row.note, row.note.deleted_ms)
-            if refers_to_itself or not self._is_new:  # the next row may look this one up
+                self._match_delete(workspace, row.key, row.note, row.note.deleted_ms)
+            if refers_to_itself or not self._store_is_empty:  # the next row may look this one up
                 self._save(workspace)
         self._save(workspace)
 
     def _save(self, workspace: Workspace) -> None:
+        """Store the bases of the rows matched so far, and queue those rows for signing."""
         found, self._unsaved = self._unsaved, []
         after = {row: base for row, base, _, _ in found}
         before = base_rows.load(workspace.tx, self._table.no, [key for _, key in after])
@@ -109,39 +121,17 @@ class Matcher:
         workspace.enqueue_all((row, queue, at_ms) for row, _, queue, at_ms in found)
 
     def finish(self, workspace: Workspace) -> None:
-        """Decide which differing cells of written rows are edits, once all rows are read. Raises QuestionError.
-
-        A value that the cell has had before may only be outdated. Any other is a new write.
-        """
+        """Decide which differing cells of written rows are edits, once all rows are read. Raises QuestionError."""
         tx, table = workspace.tx, self._table
         # Other rows under the mesh's ids, and no earlier version of any of its rows: this may be another database.
         if self._state.existing is Existing.UNIDENTIFIED and self.moved and not self._is_outdated:
             raise self._question(min(self.moved), "differs from the mesh's row with that id")
         lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
         lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
-        for key, events in whole_rows.histories(tx, table.no, list(self._doubts)):
-            doubt = self._doubts[key]
-            base = base_rows.get(tx, (table.no, key))
-            stored = store_rows.load(tx, table, key)
-            if base is None or base.unsigned is None or stored is None:
-                continue
-            known_until_ms = (
-                self._synced_ms if lacks_history else doubt.at_ms
-            )  # without history, trust only what the file has seen
-            written = [
-                name
-                for name in doubt.columns
-                if written_ms(stored.newest([name])) <= known_until_ms
-                and not _has_had(events, name, base.view.get(name))
-            ]
-            unproven = [name for name in base.unsigned.unproven if name not in written]
-            seen = [name for name in written if self._has_shown(workspace, key, stored.newest([name]))]
-            values = {**base.values, **{name: stored.values.get(name) for name in seen}}  # others become conflicts
-            kept = {**base.kept, **{name: base.own.get(name) for name in written}}
-            nulls = [name for name in base.unsigned.nulls if name not in seen]
-            unsigned = Unsigned(Action.FOUND, written, unproven, nulls=nulls)
-            after = replace(base, values=values, kept=kept, unsigned=unsigned)
-            base_rows.replace(tx, (table.no, key), base, after)
+        for key, events in whole_rows.histories(tx, table.no, list(self._ambiguous)):
+            # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
+            cutoff_ms = self._synced_ms if lacks_history else self._ambiguous[key].at_ms
+            self._mark_edits(workspace, key, events, cutoff_ms)
         # Remove the indexes of `_by_unique_value`, and the queue entries of the discarded base.
         for at in range(len(self._indexes)):
             tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
@@ -151,27 +141,54 @@ class Matcher:
             (table.no, table.no),
         )
 
+    def _mark_edits(self, workspace: Workspace, key: bytes, events: Sequence[Event], cutoff_ms: int) -> None:
+        """Record in a written row's base which of its differing cells are edits, rather than outdated values.
+
+        An edit is a value that is in none of the row's `events`, in a cell that is unchanged since `cutoff_ms`.
+        """
+        tx, row = workspace.tx, (self._table.no, key)
+        base = base_rows.get(tx, row)
+        stored = store_rows.load(tx, self._table, key)
+        if base is None or base.unsigned is None or stored is None:
+            return
+        edited = [
+            name
+            for name in self._ambiguous[key].columns
+            if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.view.get(name))
+        ]
+        # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
+        seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
+        values = {**base.values, **{name: stored.values.get(name) for name in seen}}
+        kept = {**base.kept, **{name: base.own.get(name) for name in edited}}
+        unsigned = Unsigned(
+            Action.FOUND,
+            written=edited,
+            unproven=[name for name in base.unsigned.unproven if name not in edited],
+            nulls=[name for name in base.unsigned.nulls if name not in seen],
+        )
+        base_rows.replace(tx, row, base, replace(base, values=values, kept=kept, unsigned=unsigned))
+
     def _has_shown(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
-        """Return whether the file is known to have shown a write. Another site's can arrive after its date."""
-        end = self._state.released_position
-        if (
-            end is None
-            and rank[SITE_OF_RANK] != workspace.context.site
-            and not self._is_only_insert(workspace, key, rank)
-        ):
+        """Return whether the file is known to have shown a write.
+
+        A date before the last checkout is not enough, because another device's write may have arrived much later.
+        """
+        if written_ms(rank) > self._synced_ms:
             return False
-        arrived_later = end is not None and any(each >= end for each in event_log.positions_of(workspace.tx, [rank]))
-        return written_ms(rank) <= self._synced_ms and not arrived_later
+        log_end = self._state.released_position
+        if log_end is not None:  # the log shows whether it arrived before the release
+            return all(position < log_end for position in event_log.positions_of(workspace.tx, [rank]))
+        return rank[SITE_OF_RANK] == workspace.context.site or self._is_only_insert(workspace, key, rank)
 
     def _is_only_insert(self, workspace: Workspace, key: bytes, rank: Rank) -> bool:
         """Return whether a write is the row's only insert, so that a file which has the row must have seen it."""
         tx, table = workspace.tx, self._table
-        may_lack_insert = self._state.was_ahead or history_gaps.of_table(
-            tx, workspace.context.tables.numbered(tx, table.no)
-        )
-        if may_lack_insert or key in self._inserted:
-            return False
+        if self._state.was_ahead or history_gaps.of_table(tx, workspace.context.tables.numbered(tx, table.no)):
+            return False  # the log is incomplete, so its first event need not be the insert
+        if key in self._inserted:
+            return False  # the application has inserted the key itself
         events = [event for _, event in event_log.of_row(tx, table.no, key)]
+        # A key with a token is inserted once. Any other may have been inserted by each of its authors.
         has_one_insert = table.is_numbered or len({event.site for event in events}) == 1
         return bool(events) and events[0].rank == rank and has_one_insert
 
@@ -180,28 +197,28 @@ class Matcher:
         queued = "SELECT 1 FROM meshnode_unsigned WHERE table_no = ? AND key = ? AND queue <> ?"
         return note.seq <= self._captured and not workspace.tx.execute(queued, (*row, Queue.FOUND.value)).fetchall()
 
-    def _found(self, workspace: Workspace, values: Values, note: Note | None) -> None:
+    def _match_row(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         """Give a row of the file a replicated key and a base. Only a note makes its values count as new writes."""
         table, state = self._table, self._state
         own = workspace.in_mesh(table, values)
         if table.is_numbered:
-            key = self._identify(workspace, own, note)
+            key = self._identify_by_id(workspace, own, note)
         elif table.has_own_token:
             key = self._identify_by_key(workspace, values, own, note)
         else:
             matched = self._by_unique_value(workspace, own) if state.existing is Existing.MERGE else None
             key = matched or mesh_key(workspace, table, values)
         row = (table.no, table.encode_key(key))
-        stored = None if self._is_new else store_rows.load(workspace.tx, table, row[1])
+        stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row[1])
         if stored and (heir := key_changes.heir(workspace, table, stored)):  # the mesh has renumbered the row since
             key = {name: heir.values[name] for name in table.key_names}
             row, stored = (table.no, table.encode_key(key)), heir
         base = new_base(workspace, table, key, values, Unsigned(Action.FOUND, unproven=list(table.app.columns)))
-        if base.mapped and len(table.app.key) == 1:
+        if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
         if stored is not None:
             note = self._unsigned_write(workspace, row, own, stored, note)
-            self._compare(workspace, row, base, own, stored, note)
+            self._classify_write(workspace, row, base, own, stored, note)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
@@ -214,16 +231,21 @@ class Matcher:
             note = None
         if note is not None and note.inserted_ms:
             self._inserted.add(row[1])
+        # In a backup, only a write after it was made explains a value that is new to the mesh.
         if state.existing is Existing.UNIDENTIFIED and (note is None or state.pristine):
             self._require_known_values(workspace, row, own, stored)
         if note is None and state.existing is Existing.EDITED and stored.whole:
             return Note(state.modified_ms)  # the file was edited without triggers, so any row may have been written
         return note
 
-    def _compare(
+    def _classify_write(
         self, workspace: Workspace, row: RowId, base: BaseRow, own: Values, stored: StoreRow, note: Note | None
     ) -> None:
-        """Record in a row's new base what its differences from the store's row mean."""
+        """Set `base.unsigned` to what the application has done to a row that the store has too.
+
+        It stays FOUND, so that the mesh's values win, unless `note` shows a write that is certainly an insert or an
+        update.
+        """
         table, unsigned = self._table, base.unsigned
         assert unsigned is not None
         # This is decided now, because the file's own columns are published before signing.
@@ -232,7 +254,7 @@ class Matcher:
             return
         gained = self._set_aside_fillers(workspace, own, stored, unsigned)
         changed = [name for name in differing(own, stored.values, table.app.columns) if name not in gained]
-        self._keep_equal_sums(workspace, row, stored, changed, note)
+        self._record_equal_sums(workspace, row, stored, changed, note)
         if not stored.whole:
             # An insert from before the store's delete may be the very row that was deleted.
             if note.inserted_ms and max(note.inserted_ms, note.deleted_ms or 0) > written_ms(stored.latest):
@@ -242,15 +264,15 @@ class Matcher:
             base.kept = {name: base.kept.get(name) for name in changed}
         elif self._was_hidden_at_release(row):
             base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
-        elif changed:
-            self._doubts[row[1]] = _Doubt(changed, note.written_ms)
+        elif changed:  # `finish` tells the edits from the outdated values
+            self._ambiguous[row[1]] = _AmbiguousWrite(changed, note.written_ms)
 
     def _was_hidden_at_release(self, row: RowId) -> bool:
         """Return whether the file was released without a row. Any row with its key has been inserted since."""
         state = self._state
         return state.released_position is not None and state.gap is not None and row in state.gap.hidden
 
-    def _keep_equal_sums(
+    def _record_equal_sums(
         self, workspace: Workspace, row: RowId, stored: StoreRow, changed: list[str], note: Note
     ) -> None:
         """Record a conflict for each `sum` column that equals another device's write which the file may not have seen.
@@ -282,33 +304,36 @@ class Matcher:
         return gained
 
     def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
-        """Raise QuestionError if the store's row would replace a value that it has never had."""
+        """Raise QuestionError if sync would overwrite a value that the mesh has never had, as no backup has one."""
         table = self._table
-        names = list(table.app.columns)
+        overwritten = list(table.app.columns)  # all of them, if the store's row is deleted
         if stored.whole:  # a column that the mesh has never filled takes the file's value
-            filled = {*stored.state.columns, *workspace.provenance(table).left_null(stored.state, names)}
-            shown = {**table.checks.defaults, **stored.values}
-            names = differing(own, stored.values, differing(own, shown, [each for each in names if each in filled]))
-        names = [name for name in names if not limits.value_problem(own[name])]
-        events = whole_rows.history(workspace.tx, *row) if names else []
-        for name in names:
-            if not (_has_had(events, name, own[name]) or (not stored.whole and _is_unset(table, name, own[name]))):
+            filled = {*stored.state.columns, *workspace.provenance(table).left_null(stored.state, overwritten)}
+            changed = differing(own, stored.values, [name for name in overwritten if name in filled])
+            overwritten = differing(own, {**table.checks.defaults, **stored.values}, changed)
+        overwritten = [name for name in overwritten if not limits.value_problem(own[name])]  # those never sync
+        if not overwritten:
+            return
+        events = whole_rows.history(workspace.tx, *row)
+        for name in overwritten:
+            is_empty_in_deleted_row = not stored.whole and _is_unset(table, name, own[name])
+            if not is_empty_in_deleted_row and not _has_had(events, name, own[name]):
                 key = ", ".join(map(value_text, table.app.key_of(own)))
                 raise self._question(key, f"has a value in column {name!r} that the mesh is not known to have had")
-        self._is_outdated |= bool(names)
+        self._is_outdated = True
 
     def _question(self, key: object, finding: str) -> questions.QuestionError:
         evidence = f"row {str(key)[:KEY_CHARACTERS]} of table {self._table.app.name!r} {finding}"
         return questions.about_existing_rows(evidence, self._state.existing)
 
-    def _deleted(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
+    def _match_delete(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
         """Capture a delete, unless it was captured before and the row has been inserted again."""
         table = self._table
         key = dict(zip(self._table.app.key_names, values, strict=True))
         # The note has only the id. That identifies a row only in a copy of the mesh's data.
         if table.token is not None:
             rows = token_keys.rows_with_key(workspace.tx, table.no, key)
-            seen = [token for token, _ in rows if not self._is_other_row(token, None)]
+            seen = [token for token, _ in rows if not self._is_newer_than_file(token, None)]
             if self._state.existing is not Existing.COPY or not seen:
                 return
             key[table.token] = seen[0]
@@ -318,68 +343,91 @@ class Matcher:
         stored = store_rows.load(workspace.tx, table, row[1])
         if note.inserted_ms:
             self._inserted.add(row[1])
-        known = base_rows.get(workspace.tx, row) is not None
-        if stored is None or not stored.state.exists or known:
+        is_in_file = base_rows.get(workspace.tx, row) is not None
+        if stored is None or not stored.state.exists or is_in_file:
             return
+        if stored.state.tombstone is not None and written_ms(stored.state.tombstone) >= at_ms:
+            return  # the store's row was inserted after this delete
         # The base gets only the cells that the file has shown, so that signing finds the edits which the delete missed.
-        if stored.state.tombstone is None or written_ms(stored.state.tombstone) < at_ms:
-            ranks = {name: stored.newest([name]) for name in table.app.columns}
-            if self._state.existing is Existing.CURRENT:
-                unseen = {name for name, rank in ranks.items() if written_ms(rank) > at_ms}
-            else:
-                unseen = {name for name, rank in ranks.items() if not self._has_shown(workspace, row[1], rank)}
-            had = {name: each for name, each in stored.values.items() if name not in unseen}  # others become a conflict
-            base = BaseRow(had, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
-            base_rows.replace(workspace.tx, row, None, base)
-            workspace.enqueue(row, Queue.WRITTEN, at_ms)
+        ranks = {name: stored.newest([name]) for name in table.app.columns}
+        if self._state.existing is Existing.CURRENT:
+            unseen = {name for name, rank in ranks.items() if written_ms(rank) > at_ms}
+        else:
+            unseen = {name for name, rank in ranks.items() if not self._has_shown(workspace, row[1], rank)}
+        shown = {name: value for name, value in stored.values.items() if name not in unseen}
+        base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
+        base_rows.replace(workspace.tx, row, None, base)
+        workspace.enqueue(row, Queue.WRITTEN, at_ms)
 
     # --- Tables with tokens
 
-    def _identify(self, workspace: Workspace, own: Values, note: Note | None) -> Values:
-        """Return the replicated key of a row: that of the same row in the store, or a new one."""
+    def _identify_by_id(self, workspace: Workspace, own: Values, note: Note | None) -> Values:
+        """Return the id and token of a row that SQLite has numbered: those of its match in the store, or new ones."""
         table, existing = self._table, self._state.existing
-        column, token_column = table.key_names
+        id_column, token_column = table.key_names
+        row_id = own[id_column]
         content_token = _content_token(own)
         inserted_ms = note and note.inserted_ms
-        token = self._new_token(workspace, {column: own[column]}, content_token, inserted_ms)
-        if self._is_new:
-            return {column: own[column], token_column: token}
-        known = token_keys.rows_with_id(workspace.tx, table.no, column, own[column])
-        keys = [{column: own[column], token_column: each} for each, _ in known]
-        free = [key for key in keys if base_rows.get(workspace.tx, (table.no, table.encode_key(key))) is None]
-        unmatched = [(key, row) for key in free if (row := store_rows.load(workspace.tx, table, table.encode_key(key)))]
-        # First, a row that is certain to be the same: it is equal, was equal when it was found, or is the root.
-        for key, stored in unmatched:
-            began_equal = key[token_column] == content_token and (existing is not Existing.ASK or not stored.whole)
-            if began_equal or self._is_equal(own, stored) or (own[column] == self._root_id and stored.whole):
-                return key
-        if existing is Existing.MERGE and (matched := self._by_unique_value(workspace, own)):
-            return matched
-        if not keys:
-            return {column: self._new_id(workspace, own[column], is_taken=False), token_column: token}
-        # The id is taken by rows that differ. Those that the file can have seen may be other versions of this one.
+        new_token = self._new_token(workspace, {id_column: row_id}, content_token, inserted_ms)
+        if self._store_is_empty:
+            return {id_column: row_id, token_column: new_token}
+        same_id = token_keys.rows_with_id(workspace.tx, table.no, id_column, row_id)
+        unmatched = []
+        for token, _ in same_id:
+            key = {id_column: row_id, token_column: token}
+            if stored := self._load_unmatched(workspace, key):
+                if self._is_certain_match(own, content_token, stored):
+                    return key
+                unmatched.append(key)
+        if existing is Existing.MERGE:  # the ids of a separate database mean nothing, but its unique values do
+            match = self._by_unique_value(workspace, own)
+        elif existing is Existing.ASK:
+            if same_id and not inserted_ms:  # only the user knows whether this is another version or another row
+                raise self._question(row_id, "differs from the mesh's row with that id")
+            match = None
+        else:
+            match = self._likely_match(workspace, own, unmatched, inserted_ms)
+        return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
+
+    def _load_unmatched(self, workspace: Workspace, key: Values) -> StoreRow | None:
+        """Return the store's row with a key, unless a row of the file has been matched with it already."""
+        encoded = self._table.encode_key(key)
+        is_matched = base_rows.get(workspace.tx, (self._table.no, encoded)) is not None
+        return None if is_matched else store_rows.load(workspace.tx, self._table, encoded)
+
+    def _is_certain_match(self, own: Values, content_token: int, stored: StoreRow) -> bool:
+        """Return whether a stored row with the same id is this row: it is equal, began equal, or is the tree's root."""
+        id_column, token_column = self._table.key_names
+        # A row that was found at adoption has a hash of its values at that time for a token.
+        began_equal = stored.values[token_column] == content_token
+        must_ask_if_edited = self._state.existing is Existing.ASK and stored.whole
+        is_root = own[id_column] == self._root_id and stored.whole
+        return (began_equal and not must_ask_if_edited) or is_root or self._is_equal(own, stored)
+
+    def _likely_match(
+        self, workspace: Workspace, own: Values, keys: list[Values], inserted_ms: int | None
+    ) -> Values | None:
+        """Return which of the store's differing rows with the same id is another version of this row, or None."""
+        state, token_column = self._state, self._table.key_names[-1]
         candidates = [
             key
-            for key, _ in unmatched
-            if not (self._is_other_row(key[token_column], inserted_ms) or self._was_absent_at_release(workspace, key))
+            for key in keys
+            if not self._is_newer_than_file(key[token_column], inserted_ms)
+            and not self._was_absent_at_release(workspace, key)
         ]
-        if existing is Existing.UNIDENTIFIED and not candidates:  # it may be a later copy than its lack of traces says
-            candidates = [
-                key for key, _ in unmatched if self._shared_values(workspace, own, key) == len(table.app.columns)
-            ]
-        if existing is Existing.COPY and not (candidates or inserted_ms or self._state.released_ms):  # so may this
-            candidates = [key for key, _ in unmatched if self._resembles(workspace, own, key)]
+        # The file seems too old to have any of them. If it has no reliable date, the values may prove otherwise.
+        if not candidates and state.existing is Existing.UNIDENTIFIED:
+            column_count = len(self._table.app.columns)
+            candidates = [key for key in keys if self._count_shared_values(workspace, own, key) == column_count]
+        elif not candidates and state.existing is Existing.COPY and not (inserted_ms or state.released_ms):
+            candidates = [key for key in keys if self._resembles(workspace, own, key)]
         candidates = [key for key in candidates if not self._has_moved_onto(workspace, own, key)]
-        if not inserted_ms and existing is Existing.ASK:
-            raise self._question(own[column], "differs from the mesh's row with that id")
-        if candidates and existing not in (Existing.ASK, Existing.MERGE):
-            born = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
-            return self._most_alike(workspace, own, born or candidates)
-        return {column: self._new_id(workspace, own[column], is_taken=True), token_column: token}
+        same_insert_time = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
+        return self._most_alike(workspace, own, same_insert_time or candidates) if candidates else None
 
     def _new_token(self, workspace: Workspace, key: Values, hashed: int, inserted_ms: int | None) -> int:
         """Return a token from the time of a row's insert, or else `hashed`, which equal rows get on every device."""
-        if self._table.app.rules and self._state.existing is Existing.MERGE and not self._is_new:
+        if self._table.app.rules and self._state.existing is Existing.MERGE and not self._store_is_empty:
             inserted_ms = workspace.now_ms  # in a clash, the mesh's row must be the older one
         return insert_token(workspace, key, inserted_ms) if inserted_ms else hashed
 
@@ -414,14 +462,16 @@ class Matcher:
             if (parent := workspace.shown_parent(each, values))
         }
         candidates = []
-        for known in () if self._is_new else table.keys_like(workspace.tx, key):
+        for known in () if self._store_is_empty else table.keys_like(workspace.tx, key):
             stored = store_rows.load(workspace.tx, table, table.encode_key(known))
             # The same key under another parent with the same id is another row.
-            if stored and all(references.decode(each, stored.values) in (None, parents[each]) for each in parents):
-                if self._is_equal(own, stored):
-                    return known
-                if not (table.app.renumbers_key and (is_merge or self._is_other_row(known[token], inserted_ms))):
-                    candidates.append(known)
+            if not stored or any(references.decode(ref, stored.values) not in (None, parents[ref]) for ref in parents):
+                continue
+            if self._is_equal(own, stored):
+                return known
+            is_unseen = is_merge or self._is_newer_than_file(known[token], inserted_ms)
+            if not (table.app.renumbers_key and is_unseen):
+                candidates.append(known)
         if candidates and self._synced_without_token(workspace):
             inserted_ms = workspace.now_ms  # a new row, and the younger one in the clash
         elif candidates:
@@ -443,9 +493,9 @@ class Matcher:
 
     def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
         """Return the first of the rows with one id that has had the most of these values. It may be a deleted one."""
-        return keys[0] if len(keys) == 1 else max(keys, key=lambda key: self._shared_values(workspace, own, key))
+        return keys[0] if len(keys) == 1 else max(keys, key=lambda key: self._count_shared_values(workspace, own, key))
 
-    def _shared_values(self, workspace: Workspace, own: Values, key: Values) -> int:
+    def _count_shared_values(self, workspace: Workspace, own: Values, key: Values) -> int:
         """Count the values of a row of the file that the store's row with this key has ever had."""
         events = whole_rows.history(workspace.tx, self._table.no, self._table.encode_key(key))
         return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
@@ -470,18 +520,19 @@ class Matcher:
             for (row_id,) in self.former_keys.get((own[column],), ())
             for token, _ in token_keys.rows_with_id(workspace.tx, self._table.no, column, row_id)
         )
-        shared = partial(self._shared_values, workspace, own)
+        shared = partial(self._count_shared_values, workspace, own)
         return any(shared(each) > shared(key) for each in former)
 
     def _is_equal(self, own: Values, stored: StoreRow) -> bool:
         values = {**self._table.checks.defaults, **stored.values}
         return stored.whole and not differing(own, values, self._table.app.columns)
 
-    def _is_other_row(self, token: int, inserted_ms: int | None) -> bool:
+    def _is_newer_than_file(self, token: int, inserted_ms: int | None) -> bool:
         """Return whether the store's row was created after the file was copied, so that they only share an id."""
         born_ms = token_keys.born_ms(token)
-        if inserted_ms is None:
+        if inserted_ms is None:  # a file without the node's tables has got no row since its release, if it ever synced
             return self._state.pristine and born_ms > self._state.released_ms
+        # The application has inserted this id. The store's row is neither that insert, nor one that it has replaced.
         return born_ms != inserted_ms and born_ms >= self._synced_ms
 
     def _was_absent_at_release(self, workspace: Workspace, key: Values) -> bool:

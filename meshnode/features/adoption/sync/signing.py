@@ -12,14 +12,17 @@ Events are dated when the application wrote, so that a node that was stopped doe
 
 A *found* row was in the file before it had a base. An *unproven* value may be outdated or a migration's, rather than a
 user's edit, and a *doubt* is a possible conflict over one. In arguments, `own` is the file's row in the mesh's form,
-and `carried` has the columns whose values fit in an event.
+`stored` is the store's row, and `syncable` has the columns whose values fit in an event.
+
+A base has three layers: `values` is the store's row as the file last saw it, `kept` has the values that only the file
+has, and `mapped` has the keys and references that a checkout wrote differently, such as a null for a deleted parent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -64,6 +67,8 @@ UNSIGNED: Final = "unsigned"
 PAGE_ROWS: Final = 2048  # existing rows signed in one transaction
 PAGE_BYTES: Final = 32 * MIB  # their values, which a peer holds in memory together when it checks them out
 
+_Parents: TypeAlias = dict[Reference, BaseRow | None]  # the row that each foreign key refers to in the file
+
 
 class Signed(NamedTuple):
     """The outcome of one call of `sign`."""
@@ -74,19 +79,17 @@ class Signed(NamedTuple):
 
 
 def sign(workspace: Workspace) -> Signed:
-    """Sign one page of existing rows, or else all captured writes."""
-    tx = workspace.tx
-    context = workspace.context
-    allowed = may_write(workspace.context)
-    if allowed:
+    """Sign one page of found rows. If none is left, sign all captured writes, which must form one changeset."""
+    tx, context = workspace.tx, workspace.context
+    may_sign = may_write(context)
+    if may_sign:
         workspace.requeue(Queue.DEFERRED)
-    page = SigningPage(workspace, Queue.FOUND, PAGE_ROWS, PAGE_BYTES)
+    found_page = SigningPage(workspace, Queue.FOUND, PAGE_ROWS, PAGE_BYTES)
     member = context.membership.by_site.get(context.site)
-    rows = 0
-    more = bool(page.rows)
     writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
-    found: list[Doubt] = []
-    current: list[RowId] = []
+    rows = 0
+    new_doubts: list[Doubt] = []
+    up_to_date: list[RowId] = []  # the signed rows that need no checkout
 
     @cache
     def earliest_ms(table_no: int) -> int:
@@ -95,79 +98,85 @@ def sign(workspace: Workspace) -> Signed:
         return max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
 
     def pages() -> Iterator[SigningPage]:
-        if more:
+        if found_page.rows:
+            yield found_page
+            return
+        while (page := SigningPage(workspace, Queue.WRITTEN, PAGE_ROWS, PAGE_BYTES)).rows:
             yield page
-        while not more and (written := SigningPage(workspace, Queue.WRITTEN, PAGE_ROWS, PAGE_BYTES)).rows:
-            yield written
 
-    def changes() -> Iterator[tuple[int, LocalChange]]:
+    def dated_changes() -> Iterator[tuple[int, LocalChange]]:
         nonlocal rows
-        for each in pages():
-            rows += len(each.rows)
-            for row, at_ms in each.rows.items():
+        for page in pages():
+            rows += len(page.rows)
+            for row, at_ms in page.rows.items():
                 signed_ms = min(max(at_ms, earliest_ms(row[0])), workspace.now_ms)
-                for change in _settle(workspace, each, row, at_ms, found, allowed):
+                for change in _sign_row(workspace, page, row, at_ms, new_doubts, may_sign):
                     yield signed_ms, change
-            each.flush()
-            current.extend(each.current)
+            page.flush()
+            up_to_date.extend(page.current)
 
-    events = write_captured(context, tx, changes())
-    current_rows.skip_checkout(workspace, current)
-    pending_rows.add(tx, id_clashes.hidden_neighbors(workspace, current))
-    if found:
-        events += write_captured(context, tx, ((workspace.now_ms, each) for each in doubts.settle(workspace, found)))
-    return Signed(rows, events, more)
+    events = write_captured(context, tx, dated_changes())
+    current_rows.skip_checkout(workspace, up_to_date)
+    pending_rows.add(tx, id_clashes.hidden_neighbors(workspace, up_to_date))  # as their checkout would have done
+    if new_doubts:
+        changes = doubts.settle(workspace, new_doubts)
+        events += write_captured(context, tx, ((workspace.now_ms, each) for each in changes))
+    return Signed(rows, events, more=bool(found_page.rows))
 
 
-def _settle(
-    workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, found: list[Doubt], allowed: bool
+def _sign_row(
+    workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, new_doubts: list[Doubt], may_sign: bool
 ) -> list[LocalChange]:
-    """Update a queued row's base, record its conflicts and add its doubts to `found`. Return the changes to sign."""
-    tx, table = workspace.tx, workspace.tables[row[0]]
+    """Return the changes to sign for a queued row. Update its base, record its conflicts, and extend `new_doubts`."""
+    table = workspace.tables[row[0]]
     base, stored = page.base(row), page.stored(row)
-    target = row
-    if base is None or base.unsigned is None:
-        outcome = _Outcome(base)
-    elif heir := key_changes.heir(workspace, table, stored):  # the file has yet to show that the row was renumbered
-        target, stored = (table.no, table.encode_key(heir.values)), heir
-        outcome = _RowSigner(workspace, target, _with_key(table, base, heir.values), heir, at_ms).decide(base.unsigned)
+    if base is None or base.unsigned is None:  # signed already, for example as the second half of a key change
+        page.finish(row, base)
+        return []
+    unsigned, target = base.unsigned, row
+    if renumbered := key_changes.heir(workspace, table, stored):
+        # The mesh has given the row a key that the file has yet to show. Sign against that, and keep the base's key.
+        target, stored = (table.no, table.encode_key(renumbered.values)), renumbered
+        outcome = _RowSigner(workspace, target, _with_key(table, base, stored.values), stored, at_ms).decide(unsigned)
         outcome.base = outcome.base and _with_key(table, outcome.base, base.values)
         outcome.is_current = False
     else:
-        outcome = _RowSigner(workspace, row, base, stored, at_ms).decide(base.unsigned)
-        if not allowed and base.unsigned == Unsigned(Action.UPDATE):  # it only says which rows its references mean
+        outcome = _RowSigner(workspace, row, base, stored, at_ms).decide(unsigned)
+        if not may_sign and unsigned == Unsigned(Action.UPDATE):  # no column was written, so dropping it loses nothing
             outcome.changes.clear()
-    if (outcome.changes or outcome.losers.doubts) and not allowed:
+
+    if (outcome.changes or outcome.losers.doubts) and not may_sign:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
         if not workspace.context.env.writes_paused():
             workspace.notice(UNSIGNED, table, sample)
         return []
-    if outcome.lacks_content and outcome.base is base:
+    if outcome.lacks_content and outcome.base is base:  # the whole change waits for a large value
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         return []
+
     page.finish(row, outcome.base, is_current=outcome.is_current)
     if outcome.base is not None and outcome.base.unsigned is not None:  # some columns were postponed
         page.flush()
         workspace.enqueue(row, Queue.DEFERRED if outcome.lacks_content else Queue.WAITING, at_ms)
-    found += outcome.losers.doubts
-    if base is not None and base.unsigned is not None and stored is not None:
-        view = FileView(workspace, target, stored, base.values, outcome.changes)
+    new_doubts += outcome.losers.doubts
+    changes = outcome.changes
+    if stored is not None:  # say what the file had seen, so that other devices find the same conflicts
+        view = FileView(workspace, target, stored, base.values, changes)
         for column, ours, theirs in outcome.losers.conflicts:
-            view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, base.unsigned.written)
-        edited = base.unsigned.written if base.unsigned.action is Action.UPDATE else ()
-        outcome.changes = view.changes(edited, outcome.uncertain)
+            view.add_conflict(column, Version.local(workspace.context.site, at_ms, ours), theirs, unsigned.written)
+        changes = view.changes(unsigned.written if unsigned.action is Action.UPDATE else (), outcome.uncertain)
     elif outcome.uncertain:
-        outcome.changes = [replace(each, view=View(uncertain=outcome.uncertain)) for each in outcome.changes]
-    if base is not None and outcome.base is None:
-        file_conflicts.keep_deleted_row(tx, row, base.values)
-    if outcome.changes and base is not None and base.unsigned is not None and base.unsigned.new_key is not None:
+        changes = [replace(each, view=View(uncertain=outcome.uncertain)) for each in changes]
+    if outcome.base is None:
+        file_conflicts.keep_deleted_row(workspace.tx, row, base.values)
+    if changes and unsigned.new_key is not None:
         # The delete is half of a key change. Sign the new key now, because the two must be adjacent.
-        delete, *of_duplicates = outcome.changes
-        moved = (row[0], base.unsigned.new_key)
-        writes = _settle(workspace, page, moved, at_ms, found, allowed)
-        return [*of_duplicates, *key_changes.mark(workspace, moved, delete, writes)]
-    return outcome.changes
+        delete, *duplicate_deletes = changes
+        moved = (table.no, unsigned.new_key)
+        writes = _sign_row(workspace, page, moved, at_ms, new_doubts, may_sign)
+        return [*duplicate_deletes, *key_changes.mark(workspace, moved, delete, writes)]
+    return changes
 
 
 def _with_key(table: BoundTable, base: BaseRow, row: Values) -> BaseRow:
@@ -205,12 +214,12 @@ class _RowSigner:
         """Return the changes to sign, the row's next base, and the values that lost."""
         workspace, table = self._workspace, self._table
         entry = workspace.context.tables.entry(workspace.tx, table.schema, table.name)
-        if entry.forgotten and held.is_forgotten(workspace.tx, *self._row):
+        if entry.forgotten and held.is_forgotten(workspace.tx, *self._row):  # erased for good, so nothing is signed
             if unsigned.action is Action.INSERT:
                 workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
             elif unsigned.action is not Action.DELETE:
                 self._outcome.base = replace(self._base, unsigned=None)  # the next checkout removes it
-        elif self._await_content(unsigned):
+        elif self._postpone_for_content(unsigned):
             self._outcome.base = self._base
         elif unsigned.action is Action.DELETE:
             self._delete()
@@ -218,7 +227,7 @@ class _RowSigner:
             self._write(unsigned)
         return self._outcome
 
-    def _await_content(self, unsigned: Unsigned) -> bool:
+    def _postpone_for_content(self, unsigned: Unsigned) -> bool:
         """Postpone the columns that depend on a large value in transit. Return whether the whole change must wait."""
         if unsigned.action is Action.FOUND:
             return False  # the file may have the only copy of that value
@@ -251,56 +260,97 @@ class _RowSigner:
     def _write(self, unsigned: Unsigned) -> None:
         """Work out the events and the next base for an insert, an update or a found row."""
         table, base, stored = self._table, self._base, self._stored
-        view = base.view
-        parents = {each: self._workspace.shown_parent(each, view) for each in table.app.references}
-        # Without a row in the store to edit, every column is written.
-        if stored is None and self._write_new(unsigned, parents):
+        file_row = base.view
+        parents = {each: self._workspace.shown_parent(each, file_row) for each in table.app.references}
+        if stored is None and self._try_simple_insert(unsigned, parents):
             return
-        whole = stored is None or not stored.whole or unsigned.action is Action.RECREATE
-        read = list(table.app.columns) if whole else [*unsigned.written, *unsigned.unproven]
-        own = dict(base.own)
-        for reference, parent in parents.items():
-            own.update({k: v for k, v in self._workspace.translate(reference, parent).items() if k in read})
-        carried = [name for name in read if name in table.app.columns and self._can_carry(name, own.get(name))]
-        payload: Values | None
-        if stored is not None and not whole:
-            payload, settled = self._changed_cells(unsigned, stored, own, carried)
+        if stored is None or not stored.whole or unsigned.action is Action.RECREATE:
+            self._create(unsigned, parents)
         else:
-            payload, settled = self._whole_row(unsigned, own, carried), carried
-        values = {**base.values, **{name: own.get(name) for name in settled}}
-        if stored is not None and not whole:  # a checkout keeps a local value until the store's changes
-            local = (name for name in read if name not in settled and name not in self._outcome.losers.postponed)
-            values.update({name: stored.values[name] for name in local if name in stored.values})
-        if payload is not None:
-            for reference, parent in parents.items():
-                payload.update(
-                    self._parent_cell(unsigned, reference, parent, {**values, **payload}, payload, whole=whole)
-                )
-            payload.update(exemptions.to_sign(self._workspace, self._row, base, whole=whole))
-            values.update(payload)
-            self._emit(values, payload, whole=whole)
-        kept = {name: value for name, value in base.kept.items() if name not in settled}
-        mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
-        postponed = self._outcome.losers.postponed
-        later = Unsigned(Action.UPDATE, [], postponed, unsigned.exact, postponed) if postponed else None
-        outdated = [*base.outdated, *self._outcome.losers.outdated]
-        if stored is None and payload is not None:  # as a checkout would load it
-            values = {name: value for name, value in values.items() if value is not None or name in payload}
-        after = replace(base, values=values, kept=kept, mapped=mapped, unsigned=later, outdated=outdated)
-        self._outcome.base = after
-        if any(values.get(each.cell) for each in table.app.undeclared):  # the value of an exempt row is not unique
-            after.claims = table.checks.claims(after.view)
-        elif table.app.undeclared and not payload:
-            pass  # the rule may be new, and then other rows may have the same value
-        elif payload is not None and current_rows.is_undisturbed(after, parents):
-            self._outcome.is_current = stored is None or (
-                not whole and current_rows.is_plain_edit(self._workspace, table, after, stored, payload)
-            )
+            self._edit(unsigned, stored, parents)
 
-    def _write_new(self, unsigned: Unsigned, parents: dict[Reference, BaseRow | None]) -> bool:
+    def _create(self, unsigned: Unsigned, parents: _Parents) -> None:
+        """Write every column, because the store has no live row to edit, or the application has replaced it."""
+        workspace, table, stored = self._workspace, self._table, self._stored
+        own = self._in_mesh_form(parents, table.app.columns)
+        syncable = [name for name in table.app.columns if self._can_carry(name, own.get(name))]
+        payload = self._whole_row(unsigned, own, syncable)
+        values = {**self._base.values, **{name: own.get(name) for name in syncable}}
+        if payload is None:  # the store's delete wins, and a checkout removes the row
+            self._set_next_base(unsigned, values, syncable)
+            return
+        for reference, parent in parents.items():
+            payload.update(self._parent_cells(reference, parent, {**values, **payload}, known=None))
+        payload.update(exemptions.to_sign(workspace, self._row, self._base, whole=True))
+        values.update(payload)
+        self._outcome.changes += create_row(workspace, table, stored, values, payload, key_bytes=len(self._row[1]))
+        if stored is None:  # omit the nulls that have no event, as a checkout would
+            values = {name: value for name, value in values.items() if value is not None or name in payload}
+        after = self._set_next_base(unsigned, values, syncable)
+        self._outcome.is_current = stored is None and self._may_skip_checkout(after, payload, parents)
+
+    def _edit(self, unsigned: Unsigned, stored: StoreRow, parents: _Parents) -> None:
+        """Write the file's changed cells that beat the store's."""
+        workspace, table, base = self._workspace, self._table, self._base
+        captured = [*unsigned.written, *unsigned.unproven]
+        own = self._in_mesh_form(parents, captured)
+        syncable = [name for name in captured if name in table.app.columns and self._can_carry(name, own.get(name))]
+        payload, decided = self._changed_cells(unsigned, stored, own, syncable)
+        values = {**base.values, **{name: own.get(name) for name in decided}}
+        # The other values stay in this file only. Note the store's as seen, or a checkout would overwrite them.
+        for name in captured:
+            if name not in decided and name not in self._outcome.losers.postponed and name in stored.values:
+                values[name] = stored.values[name]
+        for reference, parent in parents.items():
+            row = {**values, **payload}
+            if not payload.keys().isdisjoint(reference.columns):
+                payload.update(self._parent_cells(reference, parent, row, known=stored.values))
+            elif self._may_change_parent(unsigned, stored, reference, parent, row):
+                known = base.values if unsigned.action is Action.UPDATE else stored.values
+                payload.update(self._parent_cells(reference, parent, row, known))
+        payload.update(exemptions.to_sign(workspace, self._row, base, whole=False))
+        values.update(payload)
+        if payload:
+            self._add_edits(values, payload)
+        after = self._set_next_base(unsigned, values, decided)
+        if self._may_skip_checkout(after, payload, parents):
+            self._outcome.is_current = current_rows.is_plain_edit(workspace, table, after, stored, payload)
+
+    def _in_mesh_form(self, parents: _Parents, columns: Collection[str]) -> Values:
+        """Return the file's row, with the foreign keys among `columns` changed to their parents' keys in the mesh."""
+        own = dict(self._base.own)
+        for reference, parent in parents.items():
+            translated = self._workspace.translate(reference, parent)
+            own.update({name: value for name, value in translated.items() if name in columns})
+        return own
+
+    def _set_next_base(self, unsigned: Unsigned, values: Values, decided: list[str]) -> BaseRow:
+        """Set and return the base after signing: the same row of the file, with the `decided` cells now in `values`."""
+        table, base, losers = self._table, self._base, self._outcome.losers
+        file_row = base.view
+        kept = {name: value for name, value in base.kept.items() if name not in decided}
+        mapped = {name: file_row.get(name) for name in differing(file_row, {**values, **kept}, table.app.names)}
+        outdated = [*base.outdated, *losers.outdated]
+        after = replace(base, values=values, kept=kept, mapped=mapped, unsigned=None, outdated=outdated)
+        if postponed := losers.postponed:  # these columns are signed later
+            after.unsigned = Unsigned(Action.UPDATE, unproven=postponed, exact=unsigned.exact, postponed=postponed)
+        if any(values.get(rule.cell) for rule in table.app.undeclared):  # a row exempt from a rule has one unique less
+            after.claims = table.checks.claims(after.view)
+        self._outcome.base = after
+        return after
+
+    def _may_skip_checkout(self, after: BaseRow, payload: Values, parents: _Parents) -> bool:
+        """Return whether neither the row's parents nor the profile's unique rules call for a checkout of it."""
+        rules = self._table.app.undeclared
+        if rules and not payload:  # it may be queued only because a rule is new, which other rows may break too
+            return False
+        is_exempt = rules and any(after.values.get(rule.cell) for rule in rules)
+        return not is_exempt and current_rows.is_undisturbed(after, parents)
+
+    def _try_simple_insert(self, unsigned: Unsigned, parents: _Parents) -> bool:
         """Sign a row that the store lacks exactly as the file has it. Return False if a cell needs a decision.
 
-        This is a shortcut with the same result as the rest of `_write`. Most adopted or inserted rows take it.
+        This is a shortcut with the same result as `_create`. Most adopted or inserted rows take it.
         """
         table, base, outcome = self._table, self._base, self._outcome
         own, defaults = base.own, table.checks.defaults
@@ -311,7 +361,7 @@ class _RowSigner:
         if is_mapped or has_rules or has_other_cells or outcome.lacks_content:
             return False
         for reference, parent in parents.items():
-            cells.update(self._parent_cell(unsigned, reference, parent, {**own, **cells}, cells, whole=True))
+            cells.update(self._parent_cells(reference, parent, {**own, **cells}, known=None))
         if not limits.are_ordinary(cells.values(), len(self._row[1])):
             return False
         outcome.changes.append(table.change(own, cells))
@@ -320,65 +370,87 @@ class _RowSigner:
         outcome.is_current = current_rows.is_undisturbed(outcome.base, parents)
         return True
 
-    def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
+    def _whole_row(self, unsigned: Unsigned, own: Values, syncable: list[str]) -> Values | None:
         """Return the payload that creates the row, or None if a delete in the store wins."""
         stored = self._stored
         if stored is not None and stored.whole:  # recreating the row replaces any edits that the file has not shown
-            for name in differing(stored.values, self._base.values, differing(stored.values, own, carried)):
+            for name in differing(stored.values, self._base.values, differing(stored.values, own, syncable)):
                 self._contest(stored).record(name, own.get(name), stored.newest([name]))
-        elif stored is not None and not self._contest(stored).row_wins(unsigned, {k: own.get(k) for k in carried}):
+        elif stored is not None and not self._contest(stored).row_wins(unsigned, {k: own.get(k) for k in syncable}):
             return None
         self._outcome.uncertain += self._inserted_sums(unsigned)
         # A null that is left out could show as the default, or as part of another device's version of its group.
         groups = (each for each in self._table.profile.together if each and not is_initial(self._table, own, each[0]))
         explicit = set(self._table.checks.defaults).union(*groups)
-        return {name: own.get(name) for name in carried if own.get(name) is not None or name in explicit}
+        return {name: own.get(name) for name in syncable if own.get(name) is not None or name in explicit}
 
     def _changed_cells(
-        self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]
+        self, unsigned: Unsigned, stored: StoreRow, own: Values, syncable: list[str]
     ) -> tuple[Values, list[str]]:
-        """Return the cells to write, and the columns that no longer have a value of the file's own."""
-        payload, defaults, postponed = {}, [], self._outcome.losers.postponed
-        implied = self._workspace.implied_defaults(self._table)
+        """Return the cells of an edit to sign, and all columns that are now decided, whichever side has won."""
         # Other files may show a default in a cell that has no event, so even a null is a change there.
-        explicit = {*unsigned.written, *self._table.checks.defaults} - stored.values.keys()
+        without_event = {*unsigned.written, *self._table.checks.defaults} - stored.values.keys()
         to_merge = self._edits_to_merge(unsigned, stored)
-        changed = {*differing(own, stored.values, carried), *explicit, *to_merge}
-        for name in self._uncertain_sums(unsigned, stored):
-            if name in stored.values and not same_value(stored.values[name], self._base.values.get(name)):
-                self._contest(stored).record(name, own.get(name), stored.state.columns[name])  # even if they are equal
-                changed.discard(name)
-            else:
-                self._outcome.uncertain.append(name)
+        changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
+        changed.difference_update(self._record_sum_conflicts(unsigned, stored, own))
+        payload: Values = {}
         for cells, wins in self._decide_groups(unsigned, stored, own):
             changed.difference_update(cells)
-            payload.update(cells if wins else {})
-        for name in filter(changed.difference(postponed).__contains__, carried):
-            value, rank = own.get(name), stored.state.columns.get(name)
-            unproven = name in unsigned.unproven
-            # A null in a new or found row was never set, so it does not replace the mesh's value.
-            is_unset = value is None and unsigned.action in (Action.INSERT, *([Action.FOUND] if unproven else []))
-            if is_unset and (rank is not None or name not in implied):
-                continue
-            if unproven and rank is None and self._shows_default(name, value, stored):  # no event is needed
-                defaults.append(name)
-                continue
-            # A found value may be one that a delete has cleared since.
-            rank = rank or (stored.state.tombstone if unproven and unsigned.action is Action.FOUND else None)
-            if rank is not None and name in to_merge:  # sign it in any case, so that the rule has both values to merge
-                self._contest(stored).record(name, value, rank)
-                wins = True
-            elif rank is not None:
-                wins = self._contest(stored).cell_wins(unsigned, name, value, rank)
-            elif name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
-                # The mesh's row was inserted with a null here, which has no event of its own.
-                self._contest(stored).record(name, value, stored.newest([name]))
-                wins = not unproven or name in self._workspace.latest_columns(self._table)  # no conflict would keep it
-            else:
-                wins = not unproven or self._contest(stored).first_value_wins(unsigned, name, value)
             if wins:
+                payload.update(cells)
+        postponed = self._outcome.losers.postponed  # `_cell_wins` may add to it
+        changed.difference_update(postponed)
+        defaults = []  # the columns whose value every file shows without an event
+        for name in syncable:
+            value = own.get(name)
+            if name not in changed or (value is None and self._is_unset_null(unsigned, stored, name)):
+                continue
+            has_event = name in stored.state.columns
+            if name in unsigned.unproven and not has_event and self._shows_default(name, value, stored):
+                defaults.append(name)
+            elif name in to_merge:  # sign it even if it is the earlier edit, so that the rule has both to merge
+                self._contest(stored).record(name, value, stored.state.columns[name])
                 payload[name] = value
-        return payload, [name for name in carried if name not in defaults and name not in postponed]
+            elif self._cell_wins(unsigned, stored, name, value):
+                payload[name] = value
+        return payload, [name for name in syncable if name not in defaults and name not in postponed]
+
+    def _is_unset_null(self, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:
+        """Return whether the file's null only means that a new or found row never had a value, and is not signed."""
+        never_set = unsigned.action is Action.INSERT or (unsigned.action is Action.FOUND and name in unsigned.unproven)
+        # Without any event, other files would show the column's default instead of the null.
+        needs_event = name not in stored.state.columns and name in self._workspace.implied_defaults(self._table)
+        return never_set and not needs_event
+
+    def _cell_wins(self, unsigned: Unsigned, stored: StoreRow, name: str, value: Any) -> bool:
+        """Return whether to sign the file's value for one cell, and record a conflict if either side loses a value."""
+        is_edit = name not in unsigned.unproven
+        rival_rank = stored.state.columns.get(name)
+        if rival_rank is None and not is_edit and unsigned.action is Action.FOUND:
+            rival_rank = stored.state.tombstone  # the value may be an old one, which a delete has cleared since
+        if rival_rank is not None:
+            return self._contest(stored).cell_wins(unsigned, name, value, rival_rank)
+        if name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name)):
+            # The mesh's row was inserted with a null here. That has no event, but still conflicts with the value.
+            self._contest(stored).record(name, value, stored.newest([name]))
+            # A `latest` column has no conflicts, so its value would be lost unless it wins.
+            return is_edit or name in self._workspace.latest_columns(self._table)
+        return is_edit or self._contest(stored).first_value_wins(unsigned, name, value)
+
+    def _record_sum_conflicts(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> list[str]:
+        """Handle the `sum` columns whose value may or may not be an increment, and return those not to be signed.
+
+        If the store has changed one too, the two cannot be added up, so they conflict even if they are equal.
+        Otherwise it is signed with the mark `uncertain`.
+        """
+        conflicting = []
+        for name in self._uncertain_sums(unsigned, stored):
+            if name in stored.values and not same_value(stored.values[name], self._base.values.get(name)):
+                self._contest(stored).record(name, own.get(name), stored.state.columns[name])
+                conflicting.append(name)
+            else:
+                self._outcome.uncertain.append(name)
+        return conflicting
 
     def _decide_groups(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> Iterator[tuple[Values, bool]]:
         """Yield the file's cells that the profile decides about, and whether they beat the store's.
@@ -391,19 +463,22 @@ class _RowSigner:
             yield cells, self._contest(stored).added_group_wins(unsigned, cells)
 
     def _added_groups(self, unsigned: Unsigned, stored: StoreRow, own: Values) -> Iterator[Values]:
-        """Yield each group, and each column with a default, in which an inserted or found row differs."""
-        table, profile = self._table, self._table.profile
-        names = {Action.INSERT: unsigned.written, Action.FOUND: unsigned.unproven}.get(unsigned.action, [])
-        stated = set(profile.defaults).union(*profile.together)
-        for group in dict.fromkeys(tuple(group_of(table, name)) for name in names if name in stated):
+        """Yield the file's cells for each `together` group in which an inserted or found row differs from the store's.
+
+        A column that the profile lists in `defaults` counts as a group of one.
+        """
+        if unsigned.action not in (Action.INSERT, Action.FOUND):
+            return
+        table = self._table
+        captured = unsigned.written if unsigned.action is Action.INSERT else unsigned.unproven
+        in_profile = set(table.profile.defaults).union(*table.profile.together)
+        for group in dict.fromkeys(tuple(group_of(table, name)) for name in captured if name in in_profile):
             ranks = [stored.state.columns[name] for name in group if name in stored.values]
-            is_ahead = any(self._workspace.provenance(table).order(rank).is_ahead for rank in ranks)
-            can_decide = ranks and not is_ahead and set(group) <= set(names).difference(self._outcome.losers.postponed)
-            if (
-                can_decide
-                and differing(own, stored.values, group)
-                and all(self._can_carry(k, own.get(k)) for k in group)
-            ):
+            is_from_newer_version = any(self._workspace.provenance(table).order(rank).is_ahead for rank in ranks)
+            is_complete = set(group) <= set(captured).difference(self._outcome.losers.postponed)
+            if not ranks or is_from_newer_version or not is_complete:
+                continue  # there are no two whole versions to compare, so each cell is decided alone
+            if differing(own, stored.values, group) and all(self._can_carry(name, own.get(name)) for name in group):
                 yield {name: own.get(name) for name in group}
 
     def _edited_groups(self, unsigned: Unsigned, own: Values) -> Iterator[Values]:
@@ -421,13 +496,16 @@ class _RowSigner:
         return [name for name in sums if self._base.own.get(name)]
 
     def _uncertain_sums(self, unsigned: Unsigned, stored: StoreRow) -> Iterator[str]:
-        """Yield the sums that came with an insert or a migration, but may hold an increment even if they are equal."""
+        """Yield the `sum` columns that an insert or a migration has set, and that may also hold a user's increment.
+
+        If two devices each insert a row with `plays = 1`, that may be one starting value or two plays.
+        """
         inserted = self._inserted_sums(unsigned)
         yield from (name for name in inserted if same_value(stored.values.get(name), self._base.own[name]))
         workspace, binding = self._workspace, self._workspace.bindings[self._table.no]
         rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
         for name in (each for each in unsigned.unproven if rules.get(each) is MergeRule.SUM):
-            if name in self._base.values:
+            if name in self._base.values:  # only a migration that updated the whole column explains the change
                 is_uncertain = workspace.version is None or workspace.version.id not in binding.swept_by.get(name, ())
             else:  # a new or renamed column, whose value here happens to equal another device's later edit
                 rank = stored.state.columns.get(name)
@@ -449,58 +527,60 @@ class _RowSigner:
         if has_edited_dropped(self._table, stored, self._workspace.context.site, stored.newest([])):
             return False  # another device's migration may compute something else, if it has missed that edit
         if name in self._workspace.bindings[self._table.no].renamed:
-            return False
+            return False  # other files show the value under the former name, rather than a default
         if value is None:
             return name not in self._table.checks.defaults
         return same_value(value, self._workspace.implied_defaults(self._table).get(name))
 
-    def _parent_cell(
-        self,
-        unsigned: Unsigned,
-        reference: Reference,
-        parent: BaseRow | None,
-        row: Values,
-        payload: Values,
-        *,
-        whole: bool,
-    ) -> Values:
-        """Return the cells that must change so that a foreign key refers to the row that it does in the file."""
-        base = self._base
-        stored = {} if whole or self._stored is None else self._stored.values
-        cells: Values = {}
-        # The foreign key itself is not written. Leave its parent alone unless the file is known to be more recent.
-        if not whole and payload.keys().isdisjoint(reference.columns):
-            if differing(stored, row, reference.columns) or (
-                unsigned.action is Action.FOUND and (parent or reference.cell in stored)
-            ):
-                return {}
-            rank = self._stored and self._stored.state.columns.get(reference.cell)
-            if unsigned.action is Action.INSERT and rank and written_ms(rank) > self._at_ms:
-                return {}  # a later insert of the key wins, and so does the parent that it meant
-            if parent is None and unsigned.postponed:  # a checkout may have removed the parent while the row waited
-                return {}
-            stored = base.values if unsigned.action is Action.UPDATE else stored
-        # A checkout has put null or a stand-in into the file. That is not the application's choice of a parent.
-        if not base.mapped.keys().isdisjoint(reference.columns):
-            if None in reference.wanted(base.view) or (parent is not None and not parent.mapped):
-                return {reference.cell: base.values[reference.cell]} if whole and reference.cell in base.values else {}
-            if parent is None:  # it followed a duplicate to a row that is gone
-                cells = {name: base.view[name] for name in reference.columns if name in self._table.app.columns}
-        target = references.DANGLING if parent is None else self._workspace.token_of(reference, parent)
-        cell = references.encode(reference, {**row, **cells}, target)
-        return cells if cell == stored.get(reference.cell) else {**cells, reference.cell: cell}
+    def _may_change_parent(
+        self, unsigned: Unsigned, stored: StoreRow, reference: Reference, parent: BaseRow | None, row: Values
+    ) -> bool:
+        """Return whether the file may say which row a foreign key means, although its columns are not being signed.
 
-    def _emit(self, values: Values, payload: Values, *, whole: bool) -> None:
-        """Add the changes that create the row, or that edit it together with its hidden duplicates."""
-        table, changes = self._table, self._outcome.changes
-        if whole:
-            changes += create_row(self._workspace, table, self._stored, values, payload, key_bytes=len(self._row[1]))
-        elif payload:
-            shared = (
-                (each.values, merged_rows.shared_cells(table.app, each, payload)) for _, each in self._duplicates()
-            )
-            for row, cells in ((values, payload), *shared):
-                changes += [table.change(row, part) for part in limits.payloads(cells, len(self._row[1])) if part]
+        `folder_id` stays 7 when the application deletes folder 7 and inserts another with that id. Only the internal
+        `reference.cell` tells them apart, and it must not be overwritten from a file that is behind the store.
+        """
+        if differing(stored.values, row, reference.columns):
+            return False  # the store's row refers to another id by now
+        if unsigned.action is Action.FOUND and (parent or reference.cell in stored.values):
+            return False  # a found row may be outdated, so it may only add that its reference is dangling
+        rank = stored.state.columns.get(reference.cell)
+        if unsigned.action is Action.INSERT and rank and written_ms(rank) > self._at_ms:
+            return False  # a later insert of the key wins, and so does the parent that it meant
+        # If the row has waited to be signed, a checkout rather than the application may have removed its parent.
+        return parent is not None or not unsigned.postponed
+
+    def _parent_cells(self, reference: Reference, parent: BaseRow | None, row: Values, known: Values | None) -> Values:
+        """Return the cells to sign so that a foreign key of `row` means `parent` on every device.
+
+        Two rows may share an id, so the internal `reference.cell` holds the parent's token, or says that there is no
+        parent. `known` has the cells that the mesh has already, and is None if the row is written whole.
+        """
+        base = self._base
+        cells: Values = {}
+        # A checkout has redirected the foreign key: to null, or from a hidden duplicate to the row shown instead.
+        if not base.mapped.keys().isdisjoint(reference.columns):
+            is_nulled = None in reference.wanted(base.view)
+            has_substitute = parent is not None and not parent.mapped
+            if is_nulled or has_substitute:  # not the application's choice, so the original parent stays
+                must_repeat = known is None and reference.cell in base.values
+                return {reference.cell: base.values[reference.cell]} if must_repeat else {}
+            if parent is None:  # the substitute is gone, so sign the dangling value that the file has
+                cells = {name: base.view[name] for name in reference.columns if name in self._table.app.columns}
+        token = references.DANGLING if parent is None else self._workspace.token_of(reference, parent)
+        cell = references.encode(reference, {**row, **cells}, token)
+        if cell != (known or {}).get(reference.cell):
+            cells[reference.cell] = cell
+        return cells
+
+    def _add_edits(self, values: Values, payload: Values) -> None:
+        """Add the changes that write `payload` to the row and to its hidden duplicates, split to fit in events."""
+        table, key_bytes = self._table, len(self._row[1])
+        writes = [(values, payload)]
+        for _, duplicate in self._duplicates():
+            writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, payload)))
+        for row, cells in writes:
+            self._outcome.changes += [table.change(row, part) for part in limits.payloads(cells, key_bytes) if part]
 
     def _duplicates(self) -> list[tuple[bytes, BaseRow]]:
         """Return the hidden rows that this one stands for. They get its writes, so that they stay one row."""
