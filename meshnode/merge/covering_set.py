@@ -51,13 +51,13 @@ class CoveringSet:
         if columns is None:
             self._deleted = True
             return True
-        kinds = {name: self._acceptance(value) for name, value in columns.items()}
-        new = [name for name, mask in kinds.items() if not self._covered(name, mask)]
-        if self._upserted and not new:
+        masks = {name: self._acceptance(value) for name, value in columns.items()}
+        uncovered = [name for name, mask in masks.items() if not self._covered(name, mask)]
+        if self._upserted and not uncovered:
             return False
         self._upserted = True
-        for name in new:
-            self._columns.setdefault(name, []).append(kinds[name])
+        for name in uncovered:
+            self._columns.setdefault(name, []).append(masks[name])
         return True
 
     def supersedes(self, name: str, value: Cell) -> bool:
@@ -65,4 +65,5 @@ class CoveringSet:
         return self._deleted or self._covered(name, self._acceptance(value))
 
     def _covered(self, name: str, mask: int) -> bool:
-        return any(mask & ~taken == 0 for taken in self._columns.get(name, ()))
+        """Return whether a kept value of this column is accepted by every column type in `mask`."""
+        return any(mask & ~kept_mask == 0 for kept_mask in self._columns.get(name, ()))

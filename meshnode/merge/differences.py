@@ -38,25 +38,26 @@ class Hunk(NamedTuple):
 
 
 def hunks(old: list[str], new: list[str], budget: Budget) -> list[Hunk]:
-    """Return the changes from `old` to `new`, in order."""
+    """Return the changes from `old` to `new`, in order: one for each differing stretch between unchanged items."""
     offset, before, after = _trim(old, new)
-    found, start, first = [], 0, 0
-    for end, last in (*_anchors(before, after, budget), (len(before), len(after))):
-        if before[start:end] != after[first:last]:
-            head, removed, added = _trim(before[start:end], after[first:last])
-            at = offset + start + head
-            found.append(_hunk(old, at, at + len(removed), added, budget))
-        start, first = end + 1, last + 1
-    return found
+    changes = []
+    old_start = new_start = 0
+    for old_end, new_end in (*_unchanged_items(before, after, budget), (len(before), len(after))):
+        if before[old_start:old_end] != after[new_start:new_end]:
+            common, removed, added = _trim(before[old_start:old_end], after[new_start:new_end])
+            at = offset + old_start + common
+            changes.append(_hunk(old, at, at + len(removed), added, budget))
+        old_start, new_start = old_end + 1, new_end + 1
+    return changes
 
 
-def _anchors(old: list[str], new: list[str], budget: Budget) -> Iterator[tuple[int, int]]:
+def _unchanged_items(old: list[str], new: list[str], budget: Budget) -> Iterator[tuple[int, int]]:
     """Yield both positions of each unchanged item. Blank ones are left out, since they would match anywhere."""
     budget.spend(_CALL_STEPS + 2 * (len(old) + len(new)))
     in_old, in_new = ([at for at, item in enumerate(side) if not item.isspace()] for side in (old, new))
     matcher = _Matcher([old[at] for at in in_old], [new[at] for at in in_new], budget)
-    for start, first, size in matcher.get_matching_blocks():
-        yield from zip(in_old[start : start + size], in_new[first : first + size], strict=True)
+    for old_start, new_start, size in matcher.get_matching_blocks():
+        yield from zip(in_old[old_start : old_start + size], in_new[new_start : new_start + size], strict=True)
 
 
 def _trim(old: list[str], new: list[str]) -> tuple[int, list[str], list[str]]:
@@ -78,7 +79,7 @@ def _hunk(old: list[str], start: int, end: int, new: list[str], budget: Budget) 
     depend on which one the diff happened to choose.
     """
     low, high = start, end
-    if start == end or not new:
+    if start == end or not new:  # only a pure insertion or deletion can slide along repeats of its items
         block = new or old[start:end]
         while low > 0 and old[low - 1] == block[(low - 1 - start) % len(block)]:
             low -= 1

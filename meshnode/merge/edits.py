@@ -37,47 +37,71 @@ class CellHistory:
         self._writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged}  # latest first
 
     def missing_edits(self, loser: Write, merged: Ranges) -> list[ValueEdit] | None:
-        """Return what a head adds to a value that includes `merged`, in order, or None if that cannot be known."""
-        column, theirs = self._column, loser.included(self._column)
-        if loser.kind is not Kind.UPSERT or not self._began_alike(theirs, merged):
+        """Return what a head adds to a value that includes `merged`, in order, or None if that cannot be known.
+
+        Consecutive edits, such as 1 to 2 and 2 to 5, are joined into one, since only their result has to fit.
+        """
+        column = self._column
+        if loser.kind is not Kind.UPSERT or not self._have_same_root(loser.included(column), merged):
             return None
-        # Walk back from the loser to the writes in `merged`, noting the value from which each edit started.
-        started_from: dict[Write, Write | None] = {}
-        visited, todo = {loser}, [loser]
+        parent_of = self._unmerged_edits(loser, merged)
+        if parent_of is None:
+            return None
+        edits: list[ValueEdit] = []
+        previous = None
+        for edit in sorted(parent_of, key=lambda each: each.rank):
+            parent = parent_of[edit]
+            if parent is None:
+                before = None
+            elif parent is previous:
+                before = edits.pop().before
+            else:
+                before = parent.cells[column]
+            edits.append(ValueEdit(before, edit.cells[column]))
+            previous = edit
+        return edits
+
+    def _unmerged_edits(self, head: Write, merged: Ranges) -> dict[Write, Write | None] | None:
+        """Follow parent links from `head` back to `merged`, and map each edit on the way to the write that it changed.
+
+        Returns None if one of those writes is no longer in the log.
+        """
+        parent_of: dict[Write, Write | None] = {}
+        visited, todo = {head}, [head]
         while todo:
             write = todo.pop()
-            claim = write.claim(column)
+            claim = write.claim(self._column)
             if write.rank in merged or claim is None or claim.parents is None:
-                continue
-            wanted = [each for each in claim.parents if not (claim.is_write_back and each in merged)]
-            parents = [found for each in wanted if (found := self._parent(write, each))]
-            if len(parents) < len(wanted):
+                continue  # already merged, or it set the value instead of editing it
+            # An edit needs its parent's value. A write-back only leads to further edits, so merged ones do not matter.
+            links = [clock for clock in claim.parents if not (claim.is_write_back and clock in merged)]
+            parents = [parent for clock in links if (parent := self._parent(write, clock))]
+            if len(parents) < len(links):
                 return None
             if not claim.is_write_back:
-                started_from[write] = parents[0] if parents else None
+                parent_of[write] = parents[0] if parents else None
             todo += set(parents) - visited
             visited.update(parents)
-        # A run of edits is merged as one, since only its result has to fit.
-        runs: list[tuple[Write | None, Write]] = []
-        for edit in sorted(started_from, key=lambda each: each.rank):
-            start = runs.pop()[0] if runs and runs[-1][1] is started_from[edit] else started_from[edit]
-            runs.append((start, edit))
-        return [ValueEdit(start.cells[column] if start else None, end.cells[column]) for start, end in runs]
+        return parent_of
 
     def common_ancestor(self, one: Write, other: Write) -> Write | None:
-        """Return the latest logged value that both writes include."""
-        sides = one.included(self._column), other.included(self._column)
-        earlier = (each for each in self._writes.values() if each.rank < min(one.rank, other.rank))
-        return next((each for each in earlier if each.claims is None or all(each.rank in side for side in sides)), None)
+        """Return the latest logged value that both writes include. An earlier one without ancestry counts as such."""
+        in_one, in_other = one.included(self._column), other.included(self._column)
+        for write in self._writes.values():
+            is_earlier = write.rank < min(one.rank, other.rank)
+            if is_earlier and (write.claims is None or (write.rank in in_one and write.rank in in_other)):
+                return write
+        return None
 
     def _parent(self, write: Write, clock: bytes) -> Write | None:
         """Return the write that a parent link names, or None if it is gone. It must be earlier, to rule out cycles."""
         if clock != PREVIOUS_WRITE:
             return self._writes.get(clock) if clock < write.rank[:CLOCK_BYTES] else None
+        # This marker stands for the author's preceding write, in the same millisecond.
         own = next((each for each in self._writes.values() if each.rank < write.rank and each.site == write.site), None)
         return own if own and hlc_of_rank(own.rank).physical == hlc_of_rank(write.rank).physical else None
 
-    def _began_alike(self, one: Ranges, other: Ranges) -> bool:
+    def _have_same_root(self, one: Ranges, other: Ranges) -> bool:
         """Return whether the last value that was set, rather than edited, is the same for both sides."""
         claims = ((each, each.claim(self._column)) for each in self._writes.values())
         roots = [each for each, claim in claims if claim is None or claim.parents in (None, (UNKNOWN_WRITE,))]
@@ -89,6 +113,10 @@ class CellHistory:
 
 def latest_edits(heads: Sequence[Write], column: str) -> tuple[bytes, ...]:
     """Return the parents of a write-back of these heads: their edits, without those that a later one includes."""
-    sides = [(each.latest_edits(column), each.included(column)) for each in heads]
+    sides = [(head.latest_edits(column), head.included(column)) for head in heads]
+
+    def is_superseded(clock: bytes) -> bool:
+        return any(clock not in latest and clock in included for latest, included in sides)
+
     edits = {clock for latest, _ in sides for clock in latest}
-    return tuple(sorted(each for each in edits if all(each in latest or each not in rest for latest, rest in sides)))
+    return tuple(sorted(clock for clock in edits if not is_superseded(clock)))

@@ -76,11 +76,14 @@ class Write(msgspec.Struct, eq=False):
         """Return whether nothing is lost if a concurrent write is shown instead of this one."""
         if column not in self.cells:
             return True
-        if self.is_mergeable(column) and all(each in other.included(column) for each in self.latest_edits(column)):
-            return True
-        edits = self.is_mergeable(column), other.is_mergeable(column)
-        may_add_up = any(edits) and isinstance(self.cells[column], int | float)  # two equal increments both count
-        return not (all(edits) or may_add_up) and self.agrees_with(other, column)
+        is_edit, other_is_edit = self.is_mergeable(column), other.is_mergeable(column)
+        if is_edit and all(each in other.included(column) for each in self.latest_edits(column)):
+            return True  # the other has already merged these edits
+        if is_edit and other_is_edit:
+            return False  # their merge rule decides, even if the values are equal
+        if (is_edit or other_is_edit) and isinstance(self.cells[column], int | float):
+            return False  # two equal increments both count
+        return self.agrees_with(other, column)
 
     def included(self, column: str | None) -> Ranges:
         """Return this write and all that it includes in a column."""
@@ -135,7 +138,7 @@ class RowHeads:
 
     def winner(self, column: str | None) -> Write | None:
         """Return the upsert whose value the cell has, or the delete that has cleared it."""
-        return next((each for each in self.history(column) if _decides(each, column)), None)
+        return next((each for each in self.history(column) if _can_win(each, column)), None)
 
     def heads(self, column: str | None) -> list[Write]:
         """Return the writes to a column that no other includes, latest first."""
@@ -144,6 +147,7 @@ class RowHeads:
         return self._heads[column]
 
     def _find_heads(self, column: str | None) -> Iterator[Write]:
+        """Go from the latest write to the earliest, and yield those that no later one includes."""
         history, included = self.history(column), NOTHING
         for write in history:
             if write.rank not in included:
@@ -151,7 +155,7 @@ class RowHeads:
             elif write.kind is Kind.DELETE and write.carrier is None and write.claims is not None:
                 continue  # its carrier may have been compacted, and the default would include too much
             if write.claims is None or write is history[-1]:
-                return
+                return  # a write without ancestry includes all earlier ones
             included |= write.included(column)
 
     def clashes(self, columns: Container[str]) -> list[Clash]:
@@ -160,12 +164,15 @@ class RowHeads:
         against_delete: dict[Write, list[str]] = {}
         for column in sorted(each for each in self.columns if each in columns or each == KEY_ONLY):
             winner = self.winner(column)
+            if winner is None:
+                continue
+            is_row_deleted = self.writes[0].kind is Kind.DELETE
             for loser in self._losers(column, winner):
-                if winner is not None and winner.kind is Kind.UPSERT:
+                if winner.kind is Kind.UPSERT:
                     found.append(Clash(column, {column: loser}, self._opposing_write(column, loser, winner)))
-                elif winner is not None and (loser.cells[column] is not None or self.writes[0].kind is Kind.DELETE):
-                    against_delete.setdefault(loser, []).append(column)  # a live row has null in a cleared cell
-            if winner is not None and winner.kind is Kind.UPSERT and self._is_delete_unseen(column):
+                elif is_row_deleted or loser.cells[column] is not None:  # a row that exists shows null there anyway
+                    against_delete.setdefault(loser, []).append(column)
+            if winner.kind is Kind.UPSERT and self._is_delete_unseen(column):
                 against_delete.setdefault(winner, []).append(column)
         return found + [Clash(None, heads, self._opposing_delete(heads)) for heads in _by_author(against_delete)]
 
@@ -188,12 +195,12 @@ class RowHeads:
         writes += [each.carrier for each in writes if each is not None]
         return {each.rank for each in writes if each is not None and each.claims is not None}
 
-    def _losers(self, column: str, winner: Write | None) -> list[Write]:
-        """Return the earliest head with each value that is not shown."""
+    def _losers(self, column: str, winner: Write) -> list[Write]:
+        """Return the heads whose values are not shown. Of several with the same value, return only the earliest."""
         losers: list[Write] = []
         for head in reversed(self.heads(column)):
             is_candidate = head is not winner and head.claims is not None and column in head.cells
-            if is_candidate and not any(each and head.adds_nothing_to(each, column) for each in (winner, *losers)):
+            if is_candidate and not any(head.adds_nothing_to(each, column) for each in (winner, *losers)):
                 losers.append(head)
         return losers
 
@@ -202,7 +209,7 @@ class RowHeads:
 
         Users choose a side by its author, so the two sides should have different ones.
         """
-        later = (each for each in self.history(column) if each.rank > loser.rank and _decides(each, column))
+        later = (each for each in self.history(column) if each.rank > loser.rank and _can_win(each, column))
         other = next((each for each in later if each.site != loser.site), winner)
         return winner if other.kind is Kind.DELETE or other.agrees_with(loser, column) else other
 
@@ -222,7 +229,7 @@ class RowHeads:
         return any(each is self._deletes[0] or each not in self.heads(None) for each in deletes)
 
 
-def _decides(write: Write, column: str | None) -> bool:
+def _can_win(write: Write, column: str | None) -> bool:
     """Return whether a write can be a cell's winner, which an annotation cannot."""
     return write.kind is Kind.DELETE or (write.kind is Kind.UPSERT and column in write.cells)
 
@@ -234,12 +241,15 @@ def _attach_carriers(oldest_first: Iterable[Write]) -> None:
         moment = write.site, hlc_of_rank(write.rank).physical
         if write.kind is Kind.ANNOTATION:
             annotations[moment] = write
-        elif write.kind is Kind.DELETE and (carrier := annotations.get(moment)) and (claims := carrier.claims):
-            after = reading_of(carrier.rank)  # the values that the carrier holds must outlast the delete
-            sparing: Claims = {
-                name: msgspec.structs.replace(claims.get(name, claims[None]), own_after=after) for name in carrier.cells
-            }
-            write.carrier, write.claims = carrier, {**claims, **sparing}
+        carrier = annotations.get(moment) if write.kind is Kind.DELETE else None
+        if carrier is None or not carrier.claims:
+            continue
+        claims = dict(carrier.claims)
+        # Values in the carrier had lost unseen. The delete must not include them, or their conflicts would vanish.
+        for name in carrier.cells:
+            claims[name] = msgspec.structs.replace(claims.get(name, claims[None]), own_after=reading_of(carrier.rank))
+        write.carrier = carrier
+        write.claims = claims
 
 
 def _by_author(cells: Mapping[Write, list[str]]) -> Iterator[dict[str, Write]]:

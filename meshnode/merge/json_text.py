@@ -26,6 +26,7 @@ def merge_json(ancestor: str, edit: str, winner: str) -> str:
 
 
 def _merge_parsed(merge: Callable[[Any, Any, Any], Any], ancestor: str, edit: str, winner: str) -> str:
+    """Parse the three texts and merge them. A result that equals one side keeps that side's formatting."""
     try:
         old, edited, winning = map(_parse_untrusted, (ancestor, edit, winner))
         merged = merge(old, edited, winning)
@@ -62,19 +63,23 @@ def _merge_members(old: Any, edited: Any, winning: Any) -> Any:
 
 
 def _parse_untrusted(text: str) -> Any:
-    """Keep numbers as their text, so that none is rounded and 1 differs from true."""
+    """Parse JSON of limited size. Numbers stay text, so that none is rounded and 1 differs from true."""
     if sum(map(text.count, ",[{")) > MERGE_JSON_ITEMS:
         raise UnmergeableError
     return json.loads(
-        text, parse_int=msgspec.Raw, parse_float=msgspec.Raw, parse_constant=_reject, object_pairs_hook=_object
+        text,
+        parse_int=msgspec.Raw,
+        parse_float=msgspec.Raw,
+        parse_constant=_reject_nan,
+        object_pairs_hook=_object_without_duplicates,
     )
 
 
-def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def _object_without_duplicates(members: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(unique := dict(members)) < len(members):
         raise UnmergeableError
     return unique
 
 
-def _reject(_constant: str) -> NoReturn:
+def _reject_nan(_constant: str) -> NoReturn:
     raise UnmergeableError

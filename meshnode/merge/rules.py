@@ -33,7 +33,7 @@ def merge_values(rule: MergeRule, ancestor: Scalar, edit: Scalar, winner: Scalar
         return edit
     if rule is MergeRule.SUM and isinstance(edit, int | float) and isinstance(winner, int | float):
         return CONFLICT if isinstance(ancestor, str | bytes) else _add(ancestor or 0, edit, winner)
-    if rule is MergeRule.SUM:
+    if rule is MergeRule.SUM:  # one side is not a number; they agree only if both cleared the cell
         return None if edit is None and winner is None else CONFLICT
     if edit == winner:
         return winner
@@ -49,6 +49,7 @@ def merge_values(rule: MergeRule, ancestor: Scalar, edit: Scalar, winner: Scalar
 
 
 def _add(ancestor: float, edit: float, winner: float) -> float | Unmergeable:
+    """Add the edit's increment to the winner. A result that SQLite cannot store is a conflict."""
     if all(isinstance(each, int) for each in (ancestor, edit, winner)):
         total = winner + edit - ancestor
         return total if -(2**63) <= total < 2**63 else CONFLICT

@@ -43,7 +43,7 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
         old, hunks(old, winning, budget), hunks(old, edited, budget), lambda region: _merge_lines(old, region, budget)
     )
     _check_moves(old, edited, winning, merged)
-    if merged and not merged[-1].endswith(ending):
+    if merged and not merged[-1].endswith(ending):  # mixed line endings displaced the added terminator
         raise UnmergeableError
     return "".join(merged).removesuffix(ending)
 
@@ -76,6 +76,7 @@ def _regions(*sides: list[Hunk]) -> Iterator[_Region]:
 
 
 def _apply(old: list[str], region: _Region, changes: list[Hunk]) -> list[str]:
+    """Return the region's part of `old` with these changes applied."""
     result, at = [], region.low
     for hunk in sorted(changes, key=lambda each: (each.start, each.end)):
         result += old[at : hunk.start] + hunk.new
@@ -99,6 +100,7 @@ def _merge_lines(old: list[str], region: _Region, budget: Budget) -> list[str]:
 
 
 def _merge_line(ancestor: str, edit: str, winner: str, budget: Budget) -> str:
+    """Merge one line by word. Raises UnmergeableError if either side has replaced more than half of it."""
     if edit in (ancestor, winner):
         return winner
     if winner == ancestor:
@@ -107,7 +109,8 @@ def _merge_line(ancestor: str, edit: str, winner: str, budget: Budget) -> str:
     old = _WORD.findall(ancestor)
     winning, edited = (hunks(old, _WORD.findall(line), budget) for line in (winner, edit))
     for side in (winning, edited):
-        if 2 * sum(_letters("".join(old[hunk.start : hunk.end])) for hunk in side) > _letters(ancestor):
+        replaced = sum(_letters("".join(old[hunk.start : hunk.end])) for hunk in side)
+        if 2 * replaced > _letters(ancestor):
             raise UnmergeableError  # it is another line now, for which the other change was not meant
     return "".join(_merge(old, winning, edited, lambda region: _merge_words(old, region)))
 
@@ -141,5 +144,7 @@ def _check_moves(*versions: list[str]) -> None:
     old, edited, winning, merged = map(Counter, versions)
     for line, count in old.items():
         one, other = edited[line], winning[line]
-        if merged[line] > max(one + other - count, min(one, other)) and not line.isspace():
+        # Expect both sides' additions and removals of this line, or just one side's if they removed the same copies.
+        expected = max(one + other - count, min(one, other))
+        if merged[line] > expected and not line.isspace():
             raise UnmergeableError

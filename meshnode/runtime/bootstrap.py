@@ -49,7 +49,7 @@ def _create_mesh(home: Home, name: str) -> MeshCreatedView:
         with engine.context.transaction() as tx:
             issue_initial_records(engine.context, tx, recovery, name)
 
-    chosen_port = settle(home, key, mesh_id, recovery.public_key, name, first_records)
+    chosen_port = _initialize_home(home, key, mesh_id, recovery.public_key, name, first_records)
     return MeshCreatedView(
         site=site_text(key.site),
         short=short_text(key.site),
@@ -78,7 +78,7 @@ def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str
         with engine.context.transaction() as tx:
             store_admission(engine.context, tx, mesh)
 
-    return settle(home, key, mesh.mesh_id, mesh.founder, name, store_records)
+    return _initialize_home(home, key, mesh.mesh_id, mesh.founder, name, store_records)
 
 
 def store_admission(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
@@ -104,7 +104,9 @@ def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_nam
     )
 
 
-def settle(home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, fill: Callable[[Engine], None]) -> int:
+def _initialize_home(
+    home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, fill: Callable[[Engine], None]
+) -> int:
     """Create the database after `Home.begin`, populate it with `fill`, and finish the home. Return its port."""
     _remove_unfinished(home, key)
     incarnation = secrets.token_bytes(INCARNATION_BYTES)

@@ -89,7 +89,7 @@ class Engine:
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
         hooks = Hooks(registry.refresh, keep_manifest=True)
         context = Context(database, env, key, load, hooks)
-        context.transact(lambda tx: _begin(context, tx))
+        context.transact(lambda tx: _on_start(context, tx))
         return cls(context)
 
     @property
@@ -168,7 +168,7 @@ class Engine:
         self.context.db.close()
 
 
-def _begin(context: Context, tx: Tx) -> None:
+def _on_start(context: Context, tx: Tx) -> None:
     """Do the work due at every start: begin a change feed epoch, drop interrupted uploads and check the tables."""
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
     uploads.abandon(tx)

@@ -48,16 +48,16 @@ class Meter:
         self.transactions.observe(worked_s)
         self.commits.observe(synced_s)
 
-    def judged(self, judged: Counter[ValidationResult], seconds: float) -> None:
+    def record_verdicts(self, verdicts: Counter[ValidationResult], seconds: float) -> None:
         """Record the verdicts and duration of a job that ingested or wrote events."""
-        if not judged:
+        if not verdicts:
             return
         self.applies.observe(seconds)
-        self.batches.observe(judged.total())
-        for judgement, number in judged.items():
-            self.verdicts.add(judgement.verdict.value, judgement.reason or "", number=number)
+        self.batches.observe(verdicts.total())
+        for result, number in verdicts.items():
+            self.verdicts.add(result.verdict.value, result.reason or "", number=number)
 
-    def surfaced(self, notices: Iterable[StoredNotice]) -> None:
+    def record_notices(self, notices: Iterable[StoredNotice]) -> None:
         """Count recorded notices."""
         for notice in notices:
             self.notices.add(notice.kind, number=notice.count)

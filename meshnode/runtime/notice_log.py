@@ -10,7 +10,7 @@ from meshnode.store.log.notices import StoredNotice
 from meshnode.util.log_events import LogEvent, log_event
 
 EVERY_S = 60.0  # minimum interval per kind and site, because a member can cause unlimited notices
-NEWS = frozenset({"joined"})  # logged as INFO instead of WARNING
+INFO_KINDS = frozenset({"joined"})  # logged as INFO instead of WARNING
 SUBJECTS = 1024  # (kind, site) pairs tracked; further pairs share one rate limit
 
 logger = logging.getLogger("meshnode.notices")
@@ -23,26 +23,26 @@ class NoticeLog:
         self._now = now
         self._logged: dict[tuple[str, bytes], tuple[float, int]] = {}  # time of the last line, and the count since
 
-    def tell(self, surfaced: Iterable[StoredNotice]) -> None:
+    def log(self, notices: Iterable[StoredNotice]) -> None:
         """Log each notice, or count it toward the next line if its kind and site were logged recently."""
-        for notice in surfaced:
+        for notice in notices:
             subject = (notice.kind, notice.site)
             if subject not in self._logged and len(self._logged) >= SUBJECTS:
                 subject = ("", b"")
             now = self._now()
-            last, since = self._logged.get(subject, (-EVERY_S, 0))
-            since += notice.count
-            if now - last < EVERY_S:
-                self._logged[subject] = (last, since)
+            logged_at, unlogged = self._logged.get(subject, (-EVERY_S, 0))
+            unlogged += notice.count
+            if now - logged_at < EVERY_S:
+                self._logged[subject] = (logged_at, unlogged)
                 continue
             self._logged[subject] = (now, 0)
             log_event(
                 logger,
-                logging.INFO if notice.kind in NEWS else logging.WARNING,
+                logging.INFO if notice.kind in INFO_KINDS else logging.WARNING,
                 LogEvent.NOTICE,
                 kind=notice.kind,
                 peer=short_text(notice.site),
                 table=notice.table,
-                count=since,  # since the last line
+                count=unlogged,  # since the last line
                 text=notice.sample,
             )

@@ -20,7 +20,7 @@ FEW_CHANGES: Final = 8  # larger commits are skipped, so that readers do not slo
 FEW_READERS: Final = 4  # queries run per commit, for the same reason
 
 
-class Standing(msgspec.Struct, Generic[T], eq=False):
+class WaitingQuery(msgspec.Struct, Generic[T], eq=False):
     """A query waiting for the next change, and its result."""
 
     query: Callable[[Tx], T]
@@ -31,23 +31,23 @@ class ReadAhead:
     """Queries registered by the event loop and run by the writer thread."""
 
     def __init__(self) -> None:
-        self._standing: tuple[Standing[Any], ...] = ()  # replaced, never mutated, so no lock is needed
+        self._waiting: tuple[WaitingQuery[Any], ...] = ()  # replaced, never mutated, so no lock is needed
 
     @contextmanager
-    def standing(self, query: Callable[[Tx], T]) -> Iterator[Standing[T]]:
+    def register(self, query: Callable[[Tx], T]) -> Iterator[WaitingQuery[T]]:
         """Register a query that the writer may run once while the block is active."""
-        standing = Standing(query)
-        self._standing += (standing,)
+        waiting = WaitingQuery(query)
+        self._waiting += (waiting,)
         try:
-            yield standing
+            yield waiting
         finally:
-            self._standing = tuple(each for each in self._standing if each is not standing)
+            self._waiting = tuple(each for each in self._waiting if each is not waiting)
 
     def serve(self, database: Database, changes: int) -> None:
         """Run waiting queries after a commit of `changes` changes. Never raises, because the write succeeded."""
         if not 0 < changes <= FEW_CHANGES:
             return
-        for each in self._standing[:FEW_READERS]:
+        for each in self._waiting[:FEW_READERS]:
             if each.found is None:
                 with suppress(Exception), database.snapshot() as tx:
                     each.found = each.query(tx)

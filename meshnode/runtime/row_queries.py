@@ -41,7 +41,8 @@ def table_views(tx: Tx) -> list[TableView]:
     Row counts are capped, so that large tables do not slow the answer.
     """
     views = []
-    left, in_files = queries.ROWS_COUNTED, file_rows.countable_tables(tx)
+    left = queries.ROWS_COUNTED
+    in_files = file_rows.countable_tables(tx)
     for entry in TableNumbers().registered(tx):
         views.append(table_view(tx, entry, left, in_files))
         left -= views[-1].rows
@@ -53,7 +54,8 @@ def table_view(
 ) -> TableView:
     """Describe one registered table, counting up to `rows_counted` rows.
 
-    Hidden rows are counted for the tables among `in_files`.
+    For the table numbers in `in_files`, also count the *hidden* rows: those that the adopted file cannot show. Adopted
+    tables get no warnings about column types, which their application has chosen.
     """
     horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None
     view = TableView(table=entry.text, key=[], columns=[], horizon=horizon, table_class=entry.table_class.value)
@@ -147,6 +149,7 @@ def notice_views(tx: Tx) -> list[NoticeView]:
 
 
 def _row_of(tx: Tx, table: queries.Table, change: ChangeView) -> RowView | None:
+    """Return the changed row as it is now, or None if it was deleted or its key no longer fits the table."""
     key = complete_key(tx, table.destination, change.key)
     if not change.exists or not table.destination.resolves(key):
         return None

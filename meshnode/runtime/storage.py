@@ -71,7 +71,7 @@ class Storage:
         self.changed = ChangeNotifier()
         self.ahead = ReadAhead()
         self._closing = False
-        self._following = False  # a schema or membership change is being applied to rows
+        self._updating_rows = False  # a schema or membership change is being applied to rows
         self._notices = NoticeLog(time.monotonic)
         self._engine = engine
         self._reader = self.open_reader()
@@ -121,7 +121,7 @@ class Storage:
         return self.file.reader(immutable=self._engine is None and self.file.stands_alone)
 
     async def read(self, query: Callable[[Tx], T]) -> T:
-        """Run one query over one snapshot."""
+        """Run one query over one snapshot. If that shows a schema change by an application, let the writer apply it."""
 
         def run() -> tuple[T, int]:
             with self._reader.snapshot() as tx:
@@ -182,16 +182,16 @@ class Storage:
 
         Cancelling the future does not stop the job or the change notification.
         """
-        _ = self.engine
+        _ = self.engine  # raises if the storage is read-only
         writer = self._writer
         queued_at = self.meter.now()
         assert writer is not None
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()
 
-        def hand_over(done: Future[tuple[T, list[StoredNotice]]]) -> None:
+        def notify_loop(done: Future[tuple[T, list[StoredNotice]]]) -> None:
             with suppress(RuntimeError):  # the loop is gone
-                loop.call_soon_threadsafe(self._written, done, answer)
+                loop.call_soon_threadsafe(self._finish_job, done, answer)
 
         try:
             queued = writer.submit(
@@ -200,56 +200,57 @@ class Storage:
         except RuntimeError:
             answer.set_exception(ClosedError(CLOSED_MESSAGE))
         else:
-            queued.add_done_callback(hand_over)
+            queued.add_done_callback(notify_loop)
         return answer
 
     def _run(
         self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, queued_at: float
     ) -> tuple[T, list[StoredNotice]]:
         """Run and measure a job on the writer thread. `source` is the peer that supplied its events."""
-        context, begun = engine.context, self.meter.now()
-        self.meter.waits.observe(begun - queued_at)
+        context = engine.context
+        started = self.meter.now()
+        self.meter.waits.observe(started - queued_at)
         last_change = context.last_change
         result = job(engine)
-        self._measure(engine, source, self.meter.now() - begun)
+        self._measure(engine, source, self.meter.now() - started)
         self.ahead.serve(context.db, context.last_change - last_change)
-        surfaced = context.outcomes.drain_notices()
-        self.meter.surfaced(surfaced)
-        return result, surfaced
+        notices = context.outcomes.drain_notices()
+        self.meter.record_notices(notices)
+        return result, notices
 
     def _run_group(self, first: Job, waiting: Iterable[Job]) -> None:
         """Run a job, and let waiting ones share its commit for up to `JOIN_S`."""
 
-        def in_time() -> Iterator[Job]:
+        def until_deadline() -> Iterator[Job]:
             end = self.meter.now() + JOIN_S
             for job in waiting:
                 yield job
                 if self.meter.now() > end:
                     return
 
-        self.engine.run_group(first, in_time())
+        self.engine.run_group(first, until_deadline())
 
-    def _written(self, done: Future[tuple[T, list[StoredNotice]]], answer: asyncio.Future[T]) -> None:
+    def _finish_job(self, done: Future[tuple[T, list[StoredNotice]]], answer: asyncio.Future[T]) -> None:
         """Pass a finished job's result to its caller and wake subscribers. Runs on the event loop."""
         if (error := done.exception()) is not None:
             if not answer.cancelled():
                 answer.set_exception(error)
             return
-        result, surfaced = done.result()
+        result, notices = done.result()
         self.changed.ring()  # first, so that subscribers do not wait while a received frame is acknowledged
         if not answer.cancelled():
             answer.set_result(result)
         assert self._writer is not None
         self._follow_schema(self.engine, self._writer)
-        self._notices.tell(surfaced)
+        self._notices.log(notices)
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
-        judged = engine.context.outcomes.drain_verdict_counts()
-        self.meter.judged(judged, seconds)
-        if judged:
+        verdicts = engine.context.outcomes.drain_verdict_counts()
+        self.meter.record_verdicts(verdicts, seconds)
+        if verdicts:
             name = "own" if lane is OWN else short_text(lane)
             log_event(
-                logger, logging.DEBUG, LogEvent.BATCH_COMMITTED, lane=name, events=judged.total(), seconds=seconds
+                logger, logging.DEBUG, LogEvent.BATCH_COMMITTED, lane=name, events=verdicts.total(), seconds=seconds
             )
 
     def jobs_waiting(self) -> tuple[int, int]:
@@ -259,17 +260,17 @@ class Storage:
     @property
     def is_free(self) -> bool:
         """Whether a local job submitted now would be the next to run."""
-        return not self._following and not any(self.jobs_waiting())  # `_follow_schema` requeues itself
+        return not self._updating_rows and not any(self.jobs_waiting())  # `_follow_schema` requeues itself
 
     def _follow_schema(self, engine: Engine, writer: Writer, version: int | None = None) -> None:
         """Apply a schema or membership change to the rows, in steps between other jobs.
 
         `version` is the schema version that a reader saw; an idle writer does not check it.
         """
-        noticed = version is not None and version != engine.context.schema.version
-        if self._following or not (noticed or engine.context.pending.any):
+        schema_changed = version is not None and version != engine.context.schema.version
+        if self._updating_rows or not (schema_changed or engine.context.pending.any):
             return
-        self._following = True
+        self._updating_rows = True
         loop = asyncio.get_running_loop()
 
         def run() -> None:
@@ -291,7 +292,8 @@ class Storage:
             writer.submit(run)
 
     def _on_schema_step(self, more: bool, succeeded: bool) -> None:
-        self._following = more
+        """Record on the event loop whether row updates continue, and wake subscribers to the rows that changed."""
+        self._updating_rows = more
         if succeeded:
             self.changed.ring()
 

@@ -21,23 +21,23 @@ from meshnode.util.child_processes import NO_WINDOW
 
 ANSWER_S: Final = 30.0  # timeout for a hung process; a batch normally takes 50 ms
 IDLE_S: Final = 10.0  # an idle process is stopped after this long
-LOOK_S: Final = 1.0  # how often both timeouts are checked
+POLL_S: Final = 1.0  # how often both timeouts are checked
 
-_GROWTH: Final = 4  # limit on response size over request size: keys appear twice, floats at full width
+_RESPONSE_FACTOR: Final = 4  # limits response size by request size: keys appear twice, floats at full width
 _START: Final = "import sys; sys.path[:] = sys.argv[1:]; from meshnode.runtime.verifier_worker import main; main()"
 _INHERITED_ENV: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  # Python may need these to start
 
 
 class VerifierProcess:
-    """A worker process. It must be discarded after `opened` raises OSError."""
+    """A worker process. It must be discarded after `verify` raises OSError."""
 
     def __init__(self, command: Sequence[str], *, answer_s: float = ANSWER_S, idle_s: float = IDLE_S) -> None:
         """Start the process. Raises OSError on failure."""
         self.ended = False
         self._answer_s, self._idle_s = answer_s, idle_s
-        self._since = time.monotonic()  # the last request or response
+        self._last_active = time.monotonic()  # the last request or response
         self._busy = False
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._lock = threading.Lock()
         self._process = subprocess.Popen(  # noqa: S603 - this Python, and no shell
             command,
@@ -60,15 +60,15 @@ class VerifierProcess:
         """The process id."""
         return self._process.pid
 
-    def opened(self, asked: VerifyRequest) -> list[Event | None]:
+    def verify(self, request: VerifyRequest) -> list[Event | None]:
         """Verify a batch, returning None for each invalid event. Raises OSError if the worker fails or hangs."""
-        request = encode(asked)
+        encoded = encode(request)
         self._restart_timeout(busy=True)
         try:
-            self._requests.write(request)
+            self._requests.write(encoded)
             self._requests.flush()
             length = int.from_bytes(self._answers.read(HEAD_BYTES))
-            return decode_results(asked, self._answers.read(min(length, _GROWTH * len(request))))
+            return decode_results(request, self._answers.read(min(length, _RESPONSE_FACTOR * len(encoded))))
         except (ValueError, msgspec.DecodeError):  # a closed pipe raises ValueError too
             raise OSError("the worker exited or sent an invalid response") from None
         finally:
@@ -77,24 +77,25 @@ class VerifierProcess:
     def close(self) -> None:
         """Stop the process and wait for it to exit."""
         with self._lock:
-            self._end()
+            self._kill()
 
     def _restart_timeout(self, *, busy: bool) -> None:
         with self._lock:
-            self._since, self._busy = time.monotonic(), busy
+            self._last_active = time.monotonic()
+            self._busy = busy
 
     def _watch(self) -> None:
         """Stop a hung or idle process. Polling is cheaper than waking this thread for every batch."""
-        while not self._over.wait(min(LOOK_S, self._answer_s, self._idle_s)):
+        while not self._stopped.wait(min(POLL_S, self._answer_s, self._idle_s)):
             with self._lock:
-                if time.monotonic() - self._since > (self._answer_s if self._busy else self._idle_s):
-                    self._end()
+                if time.monotonic() - self._last_active > (self._answer_s if self._busy else self._idle_s):
+                    self._kill()
 
-    def _end(self) -> None:
+    def _kill(self) -> None:
         if self.ended:
             return
         self.ended = True
-        self._over.set()
+        self._stopped.set()
         self._process.kill()  # it has no state, and would see no EOF while a fork holds the pipe
         with suppress(OSError):
             self._requests.close()

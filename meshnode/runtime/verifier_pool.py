@@ -32,8 +32,8 @@ from meshnode.util.log_events import LogEvent, log_event
 
 MOST_PROCESSES: Final = 2  # two are enough to saturate the writer
 AGAIN_S: Final = 300.0  # delay before starting a worker after a failure
-MANY_EVENTS: Final = BATCH_EVENTS + 1  # events within RUSH_S that justify a worker's startup time
-RUSH_S: Final = 1.0
+MANY_EVENTS: Final = BATCH_EVENTS + 1  # events within BURST_S that justify a worker's startup time
+BURST_S: Final = 1.0
 SOME_EVENTS: Final = 32  # the smallest batch worth sending to a running worker
 FEW_EVENTS: Final = 4  # verified inline, which is faster than a thread handoff
 FEW_BYTES: Final = 16 * 1024  # size limit for inline verification, which blocks the event loop
@@ -79,37 +79,37 @@ class VerifierPool:
         self._now = now
         self._burst = 0  # events since `_burst_start`
         self._burst_start = self._usable_from = now()
-        self._seats = [_Slot() for _ in range(min(cores or os.cpu_count() or 1, MOST_PROCESSES))]
+        self._slots = [_Slot() for _ in range(min(cores or os.cpu_count() or 1, MOST_PROCESSES))]
         self._free: LifoQueue[_Slot] = LifoQueue()  # LIFO, so that no second worker starts while one keeps up
-        for slot in self._seats:
+        for slot in self._slots:
             self._free.put(slot)
         self._local_lock = threading.Lock()  # parallel threads would only contend for the GIL
-        self._threads: Executor = ThreadPoolExecutor(len(self._seats), thread_name_prefix="meshnode-verifier")
+        self._threads: Executor = ThreadPoolExecutor(len(self._slots), thread_name_prefix="meshnode-verifier")
 
     @property
     def pids(self) -> list[int]:
         """The process ids of the running workers."""
-        return [process.pid for slot in self._seats if (process := slot.running) is not None]
+        return [process.pid for slot in self._slots if (process := slot.running) is not None]
 
     def verify(self, events: Sequence[bytes], context: VerificationContext) -> Future[Sequence[VerificationResult]]:
         """Start verifying a batch. Raises RuntimeError after `close`."""
         if len(events) <= FEW_EVENTS and sum(map(len, events)) <= FEW_BYTES:
             return finished(_verify_locally(events, context))
-        if self._now() - self._burst_start > RUSH_S:
+        if self._now() - self._burst_start > BURST_S:
             self._burst, self._burst_start = 0, self._now()
         self._burst += len(events)
         return self._threads.submit(self._verify, events, context)
 
     def expect(self, events: int) -> None:
         """Start the workers for a backlog that a peer has announced, so that they load while it prepares to send."""
-        if events >= MANY_EVENTS * len(self._seats):
+        if events >= MANY_EVENTS * len(self._slots):
             with suppress(RuntimeError):  # already closed
                 self._threads.submit(self._start_all)
 
     def close(self) -> None:
         """Finish pending batches and stop the workers."""
         self._threads.shutdown()
-        for slot in self._seats:
+        for slot in self._slots:
             if slot.process is not None:
                 slot.process.close()
 
@@ -163,9 +163,9 @@ def _verify_in_worker(
     process: VerifierProcess, events: Sequence[bytes], context: VerificationContext
 ) -> Sequence[VerificationResult]:
     keys = [(site, key) for site in signers_untrusted(events) if (key := context.keyring.key_of(site)) is not None]
-    opened = process.opened(VerifyRequest(context.mesh_id, keys, list(events)))
+    verified = process.verify(VerifyRequest(context.mesh_id, keys, list(events)))
     return accept_worker_results(
-        events, opened, mesh_id=context.mesh_id, keyring=context.keyring, generation=context.generation
+        events, verified, mesh_id=context.mesh_id, keyring=context.keyring, generation=context.generation
     )
 
 

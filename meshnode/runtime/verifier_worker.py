@@ -23,10 +23,10 @@ _NICENESS: Final = 5  # gives the event loop and the writer priority
 _Content: TypeAlias = tuple[
     str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc, tuple[str, ...], bytes | None
 ]
-_Opened: TypeAlias = tuple[bytes, bytes, _Content]
+_EventFields: TypeAlias = tuple[bytes, bytes, _Content]
 """The fields of an `Event` without its raw bytes, which the node already has."""
 
-_decode_answer = msgspec.msgpack.Decoder(list[_Opened | None], ext_hook=from_extension).decode
+_decode_answer = msgspec.msgpack.Decoder(list[_EventFields | None], ext_hook=from_extension).decode
 
 
 class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -37,7 +37,7 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
     events: list[bytes]
 
 
-def encode(message: VerifyRequest | list[_Opened | None]) -> bytes:
+def encode(message: VerifyRequest | list[_EventFields | None]) -> bytes:
     """Encode a request or response with its length prefix."""
     body = msgspec.msgpack.encode(message, enc_hook=to_extension)
     return len(body).to_bytes(HEAD_BYTES) + body
@@ -46,12 +46,13 @@ def encode(message: VerifyRequest | list[_Opened | None]) -> bytes:
 def decode_results(request: VerifyRequest, answer: bytes) -> list[Event | None]:
     """Decode a response, with None for each invalid event. Raises ValueError or DecodeError if it is malformed."""
     return [
-        None if opened is None else Event(opened[0], opened[1], data, *opened[2])
-        for data, opened in zip(request.events, _decode_answer(answer), strict=True)
+        None if fields is None else Event(fields[0], fields[1], data, *fields[2])  # site, id, raw bytes, the rest
+        for data, fields in zip(request.events, _decode_answer(answer), strict=True)
     ]
 
 
-def _fields_of(event: Event) -> _Opened:
+def _fields_of(event: Event) -> _EventFields:
+    """Return an event's fields for the response, without its raw bytes, which the node already has."""
     content = (event.schema, event.table, event.key, event.key_bytes, event.columns, event.hlc, event.referring)
     return event.site, event.event_id, (*content, event.ancestry)
 

@@ -13,7 +13,7 @@ _CONTROL: Final = ("hello", "introduce", "ack", "nak", "watermarks", "links", "p
 _EVENTS: Final = ("open", "batch", "live", "offer", "records", "answered")
 _CHECKSUMS: Final = ("checksums-ask", "checksums-tell")
 KINDS: Final = frozenset((*_CONTROL, *_EVENTS, *_CHECKSUMS))
-_AT = 3  # offset of the tag in a frame's CBOR: after the map header and the key "t", which always sorts first
+_TAG_OFFSET = 3  # offset of the tag in a frame's CBOR: after the map header and the key "t", which always sorts first
 
 
 class FrameCounts:
@@ -33,14 +33,17 @@ class FrameCounts:
         """Count an incoming frame, given without its length prefix."""
         self._count(RECEIVED, cbor, 0)
 
-    def _count(self, direction: str, data: bytes, at: int) -> None:
-        kind = kind_of(data, at)
+    def _count(self, direction: str, data: bytes, start: int) -> None:
+        kind = kind_of(data, start)
         self.frames.add(direction, kind)
-        self.bytes.add(direction, kind, number=len(data) - at)
+        self.bytes.add(direction, kind, number=len(data) - start)
 
 
-def kind_of(data: bytes, at: int = 0) -> str:
-    """Return a frame's tag without decoding the frame."""
-    at += _AT
-    text = data[at + 1 : at + 1 + (data[at] & 0x1F)].decode("ascii", "replace") if len(data) > at else ""
-    return text if text in KINDS else OTHER
+def kind_of(data: bytes, start: int = 0) -> str:
+    """Return the tag of the frame whose CBOR begins at `start`, without decoding it. An unknown tag gives OTHER."""
+    header = start + _TAG_OFFSET
+    if header >= len(data):
+        return OTHER
+    length = data[header] & 0x1F  # a short CBOR string has its length in the low five bits of its first byte
+    tag = data[header + 1 : header + 1 + length].decode("ascii", "replace")
+    return tag if tag in KINDS else OTHER

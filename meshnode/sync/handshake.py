@@ -54,7 +54,7 @@ def own_hello(greeting: HelloInfo, state: LinkState, inbound: Inbound | None, no
     )
 
 
-def without_features(body: bytes) -> bytes:
+def without_covering(body: bytes) -> bytes:
     """Remove `covering` from an encoded request, for a peer that lacks that feature and would reject the key."""
     request = decode_control_untrusted(body, frozenset({FEATURE_COVERING}))
     assert isinstance(request, Request)

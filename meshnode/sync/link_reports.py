@@ -26,8 +26,9 @@ class BacklogReports:
 
         `in_flight` is the number of unacknowledged frames.
         """
-        is_recent = self._counted_ms is not None and 0 <= now_ms - self._counted_ms < BACKLOG_INTERVAL_MS
-        if not (self._reported or in_flight > 1) or (in_flight and is_recent):
+        is_transferring = self._reported or in_flight > 1
+        counted_recently = self._counted_ms is not None and 0 <= now_ms - self._counted_ms < BACKLOG_INTERVAL_MS
+        if not is_transferring or (in_flight and counted_recently):
             return False
         self._counted_ms = now_ms
         return True
@@ -61,7 +62,9 @@ class LinkReporter:
 
     def due(self, now_ms: int) -> Links | None:
         """Return the report to send now, if any."""
-        if self._reported == self._sites or now_ms < self._next_at <= now_ms + LINKS_MS:
+        too_soon = now_ms < self._next_at <= now_ms + LINKS_MS  # a longer wait means that the clock stepped back
+        if self._reported == self._sites or too_soon:
             return None
-        self._reported, self._next_at = self._sites, now_ms + LINKS_MS
+        self._reported = self._sites
+        self._next_at = now_ms + LINKS_MS
         return Links(sites=self._sites)

@@ -10,7 +10,7 @@ from typing import Final
 from meshnode.limits import OFFER_WAIT_MS
 
 EVERYTHING: Final = 2**63 - 1
-_SECOND: Final = 4  # delay factor for the side that offers second, so that the other side's offer arrives first
+_SECOND_SIDE_FACTOR: Final = 4  # one side waits this much longer, so that the other side's offer arrives first
 
 
 class OfferDelay:
@@ -21,7 +21,7 @@ class OfferDelay:
 
     def __init__(self, *, first: bool) -> None:
         self.due_to = 0  # events up to this log position are offered without further delay
-        self._wait_ms = OFFER_WAIT_MS if first else _SECOND * OFFER_WAIT_MS
+        self._wait_ms = OFFER_WAIT_MS if first else _SECOND_SIDE_FACTOR * OFFER_WAIT_MS
         self._ends_at: int | None = None  # when the current delay ends
         self._next_due_to = 0  # the log position that becomes due then
         self._hurry = False
@@ -36,23 +36,23 @@ class OfferDelay:
         self._hurry = True
         self.due_to = EVERYTHING
 
-    def noted(self, seen_to: int, now_ms: int, *, waiting: bool, more: bool) -> None:
-        """Update the delay after the log was scanned up to position `seen_to`.
+    def log_scanned(self, scanned_to: int, now_ms: int, *, waiting: bool, more: bool) -> None:
+        """Update the delay after the log was scanned up to position `scanned_to`.
 
         `waiting` says that the scan found events to offer later. `more` says that it ran out of room for frames, so a
         `hurry` is not finished yet.
         """
         if self._hurry and not more:
             self._hurry = False
-            self.due_to = seen_to
+            self.due_to = scanned_to
         if not waiting:
             self._ends_at = None
             return
         if self._ends_at is None:
             self._ends_at = now_ms + self._wait_ms
-            self._next_due_to = seen_to
+            self._next_due_to = scanned_to
         elif now_ms <= self._ends_at - self._wait_ms // 2:  # these still get at least half of the delay
-            self._next_due_to = seen_to
+            self._next_due_to = scanned_to
 
     def is_due(self, now_ms: int) -> bool:
         """End the delay and return True if it has elapsed or the wall clock stepped back."""

@@ -44,11 +44,11 @@ class Receiver:
         self._sizes: dict[int, int] = {}  # their sizes in bytes
         self._adopt: AdoptEpoch | None = None  # a new epoch for the next `Commit` to store
         self._queue: deque[ReceivedFrame] = deque()
-        self._gap: tuple[bytes, int] | None = None  # the last nak; only one is sent per gap
+        self._last_nak: tuple[bytes, int] | None = None  # its epoch and expected frame
         self._busy = False  # a `Commit` is running
 
     @property
-    def holds(self) -> Inbound | None:
+    def position(self) -> Inbound | None:
         """How far we have the peer's stream, so that it can resume there. Valid only before any frame is received."""
         if self._epoch is None or self._last_digest is None:
             return None
@@ -71,7 +71,8 @@ class Receiver:
 
     def awaits_backlog(self, watermarks: ReceivedWatermarks) -> bool:
         """Return True until the peer has reported the end of its backlog and all of it is committed."""
-        return not watermarks.is_reached(self._epoch, min(self._uncommitted, default=self._next))
+        first_uncommitted = min(self._uncommitted, default=self._next)
+        return not watermarks.backlog_ends_before(self._epoch, first_uncommitted)
 
     def release(self) -> None:
         """Drop the queued frames when the connection ends."""
@@ -82,7 +83,7 @@ class Receiver:
         """Switch to the epoch that the peer opened, unless it is already current."""
         if opened.next < 1:
             raise ProtocolError("an epoch must open at frame 1 or later")
-        self._gap = None
+        self._last_nak = None
         if opened.epoch == self._epoch:
             return
         # Queued frames of the old epoch are unacknowledged, so the sender stages their events again.
@@ -103,9 +104,10 @@ class Receiver:
             return self._nak(content.epoch, self._next, "frames are missing")
         if len(self._uncommitted) >= WINDOW_FRAMES:
             raise ProtocolError(f"more than {WINDOW_FRAMES} frames without an ack", CloseCode.LIMIT)
-        self._gap = None
+        self._last_nak = None
         self._next += 1
-        self._uncommitted[content.no], self._sizes[content.no] = digest, size
+        self._uncommitted[content.no] = digest
+        self._sizes[content.no] = size
         self._queue.append(ReceivedFrame(content.no, digest, content))
         return []
 
@@ -113,8 +115,9 @@ class Receiver:
         """Start a `Commit` of queued frames and the watermarks that they complete, unless one is running."""
         if self._busy or self._epoch is None:
             return []
-        frames = self._take()
-        claims = watermarks.due(self._epoch, self._next - len(self._queue))
+        frames = self._take_frames()
+        first_still_queued = self._next - len(self._queue)
+        claims = watermarks.due(self._epoch, first_still_queued)
         if not (frames or self._adopt or claims):
             return []
         self._busy = True
@@ -135,7 +138,7 @@ class Receiver:
             self._forget_old_acks()
         return [SendControl(frame(ack.cbor)) for ack in result.acks]
 
-    def _take(self) -> tuple[ReceivedFrame, ...]:
+    def _take_frames(self) -> tuple[ReceivedFrame, ...]:
         """Dequeue at least one frame, up to `COMMIT_EVENTS`. A live frame ends the batch to keep its latency low."""
         frames: list[ReceivedFrame] = []
         load = 0
@@ -158,9 +161,9 @@ class Receiver:
 
     def _nak(self, epoch: bytes, expected: int, reason: str) -> list[Effect]:
         """Ask for the frames from `expected` on, but only once for each gap."""
-        if self._gap == (epoch, expected):
+        if self._last_nak == (epoch, expected):
             return []
-        self._gap = (epoch, expected)
+        self._last_nak = (epoch, expected)
         return [SendControl(frame(encode_frame(Nak(epoch=epoch, expected=expected, reason=reason))))]
 
     def _forget_old_acks(self) -> None:

@@ -28,7 +28,7 @@ class RestoreDetector:
         self._in_progress: frozenset[bytes] = frozenset()  # requests whose answers may predate that event
         self._deferred: Hlc | None = None  # claimed in the hello, but still beyond the skew bound
 
-    def greeted(self, claimed: Hlc, *, skewed: bool, known: Hlc, outstanding: Iterable[bytes]) -> None:
+    def hello_received(self, claimed: Hlc, *, skewed: bool, known: Hlc, outstanding: Iterable[bytes]) -> None:
         """Record the claim in the peer's hello. `known` is the HLC of the newest own event that we have.
 
         The handshake sends the request for it, unless it is `skewed`. Then `time_passed` does so later.
@@ -40,11 +40,11 @@ class RestoreDetector:
         if claimed > known:
             self._in_progress = self._own_history_requests(outstanding)
 
-    def claimed(self, ahead: Hlc | None, outstanding: Iterable[bytes]) -> list[RolledBack]:
+    def claim_received(self, claimed: Hlc | None, outstanding: Iterable[bytes]) -> list[RolledBack]:
         """Request our history if the peer's watermarks claim a newer own event than was requested."""
-        return [] if ahead is None or ahead <= self._requested else self._request(ahead, outstanding)
+        return [] if claimed is None or claimed <= self._requested else self._request(claimed, outstanding)
 
-    def answered(self, requests: Collection[bytes], known: Hlc) -> list[RolledBack]:
+    def requests_answered(self, requests: Collection[bytes], known: Hlc) -> list[RolledBack]:
         """Request again if these answers did not bring the claimed event. `known` is our newest own event."""
         if self._in_progress.isdisjoint(requests):
             return []
@@ -60,7 +60,8 @@ class RestoreDetector:
         return self._request(max(deferred, self._requested), outstanding)
 
     def _request(self, claimed: Hlc, outstanding: Iterable[bytes]) -> list[RolledBack]:
-        self._requested, self._in_progress = claimed, self._own_history_requests(outstanding)
+        self._requested = claimed
+        self._in_progress = self._own_history_requests(outstanding)
         return [RolledBack(claimed)]
 
     def _own_history_requests(self, outstanding: Iterable[bytes]) -> frozenset[bytes]:

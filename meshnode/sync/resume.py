@@ -31,7 +31,7 @@ def same_stream(
     last = inbound.next - 1
     if inbound.epoch != epoch:
         return settled_no == 0 and ReplacedEpoch(inbound.epoch, last, inbound.digest) in replaces
-    if last == 0:
+    if last == 0:  # the peer saw the epoch open, but has none of its frames
         return settled_no == 0 and inbound.digest == b""
     if last == settled_no:
         return inbound.digest == settled_digest

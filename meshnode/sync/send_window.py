@@ -27,15 +27,15 @@ class SendWindow:
     A backward clock step discards one sample.
     """
 
-    __slots__ = ("_begun_at", "_fastest_ms", "_in_flight", "_ran_empty", "_sent", "_settled", "_window")
+    __slots__ = ("_frames", "_in_flight", "_min_rtt_ms", "_ran_empty", "_sample_load", "_sample_start", "_window")
 
     def __init__(self) -> None:
-        self._sent: dict[int, tuple[int, int]] = {}  # frame number to send time and load
+        self._frames: dict[int, tuple[int, int]] = {}  # frame number to send time and load
         self._in_flight = 0  # their total load
-        self._begun_at = 0  # start of the current sample
-        self._settled = 0  # load settled during the sample
+        self._sample_start = 0  # start of the current sample
+        self._sample_load = 0  # load settled during the sample
         self._ran_empty = False  # the peer had to wait for us during the sample
-        self._fastest_ms: int | None = None  # minimum round-trip time
+        self._min_rtt_ms: int | None = None  # minimum round-trip time
         self._window: int | None = None  # the load allowed in flight; None before the first sample
 
     @property
@@ -46,7 +46,7 @@ class SendWindow:
         events = min(max(self._window // FRAMES, LEAST_EVENTS), BATCH_EVENTS)
         if events >= COMMIT_EVENTS:
             return events
-        frames_per_commit = -(-COMMIT_EVENTS // events)
+        frames_per_commit = -(-COMMIT_EVENTS // events)  # rounded up
         if COMMIT_EVENTS // frames_per_commit * WINDOW_FRAMES < self._window:
             frames_per_commit -= 1  # otherwise the frame limit would keep the window from filling
         return COMMIT_EVENTS // frames_per_commit
@@ -56,51 +56,54 @@ class SendWindow:
         """The number of additional frames that may be sent."""
         if self._window is None:
             return WINDOW_FRAMES
-        return max((self._window - self._in_flight) // self.events, LEAST_FRAMES - len(self._sent))
+        return max((self._window - self._in_flight) // self.events, LEAST_FRAMES - len(self._frames))
 
     def sent(self, no: int, load: int, now_ms: int) -> None:
         """Record that a frame was sent or resent."""
-        if not (self._sent or self._ran_empty):
+        if not (self._frames or self._ran_empty):  # we had nothing to send; that pause must not lower the rate
             self._start_sample(now_ms)
         self.forget(no)
-        self._sent[no] = (now_ms, load)
+        self._frames[no] = (now_ms, load)
         self._in_flight += load
 
     def settled(self, no: int, now_ms: int, *, more: bool) -> None:
         """Record an ack. It measures the peer's rate only if there is `more` to send."""
-        if no not in self._sent:
+        if no not in self._frames:
             return  # sent on another connection
-        sent_at, load = self._sent[no]
+        sent_at, load = self._frames[no]
         self.forget(no)
-        waited = max(now_ms - sent_at, 1)
-        self._fastest_ms = waited if self._fastest_ms is None else min(self._fastest_ms, waited)
-        self._settled += load
-        elapsed = now_ms - self._begun_at
+        rtt_ms = max(now_ms - sent_at, 1)
+        self._min_rtt_ms = rtt_ms if self._min_rtt_ms is None else min(self._min_rtt_ms, rtt_ms)
+        self._sample_load += load
+        elapsed = now_ms - self._sample_start
         if not more or elapsed < 0:
             self._start_sample(now_ms)
         elif elapsed >= SAMPLE_MS:
-            self._resize(self._settled / elapsed, self._fastest_ms)
+            self._resize(self._sample_load / elapsed, self._min_rtt_ms)
             self._start_sample(now_ms)
-        self._ran_empty = self._ran_empty or (more and not self._sent)
+        if more and not self._frames:
+            self._ran_empty = True
 
     def forget(self, no: int) -> None:
         """Stop tracking a frame."""
-        _, load = self._sent.pop(no, (0, 0))
+        _, load = self._frames.pop(no, (0, 0))
         self._in_flight -= load
 
     def forget_all(self) -> None:
         """Stop tracking all frames."""
-        self._sent.clear()
+        self._frames.clear()
         self._in_flight = 0
 
     def _start_sample(self, now_ms: int) -> None:
-        self._begun_at, self._settled, self._ran_empty = now_ms, 0, False
+        self._sample_start = now_ms
+        self._sample_load = 0
+        self._ran_empty = False
 
-    def _resize(self, rate: float, fastest_ms: int) -> None:
+    def _resize(self, rate: float, min_rtt_ms: int) -> None:
         """Move the window towards the measured rate, or grow it if the peer was left idle."""
         window: float = FIRST_EVENTS * WINDOW_FRAMES if self._window is None else self._window
         if self._ran_empty:
             window *= _GROWTH
         else:
-            window += (rate * (WINDOW_MS + fastest_ms) - window) * _GAIN
+            window += (rate * (WINDOW_MS + min_rtt_ms) - window) * _GAIN
         self._window = min(int(window), BATCH_EVENTS * WINDOW_FRAMES)

@@ -12,15 +12,15 @@ after a delay if the peer is connected to the author. A *cycle* is the periodic 
 `Sender` mirrors the stored stream and does no I/O. Inputs only record pending work. `pump` turns that work into one
 store job at a time (`_busy`), so results arrive in order and many inputs share one transaction.
 
-The phase is not one variable, because the conditions overlap: a held stream may also need a new epoch, and must
+The phase is not one variable, because the conditions overlap: a paused stream may also need a new epoch, and must
 remember that. The first row that applies decides the next job:
 
 =========  ===============  ======================================  ==========================================
 phase      condition        jobs                                    ends
 =========  ===============  ======================================  ==========================================
-waiting    not `_greeted`   none                                    with the peer's hello
-stopped    `_stopped`       settle acks                             at the next cycle, unless it is also held
-held       `_held`          settle acks                             with `hold(False)`
+waiting    no hello yet     none                                    with the peer's hello
+stopped    `_stopped`       settle acks                             at the next cycle, unless it is paused
+paused     `_paused`        settle acks                             with `set_paused(False)`
 opening    `_opening`       settle acks, `NewEpoch` at `_open_at`   with `epoch_opened`
 resending  `_resend_from`   settle acks, `Resend`                   when the job starts
 streaming  otherwise        `Answer` each request, then `Advance`   with one of the inputs below
@@ -36,10 +36,10 @@ a nak for a staged frame                                    resending
 a nak for a frame that was never staged                     opening at the settled cursor
 staged frames that the policy or the peer no longer allows  opening at the settled cursor
 `stop`: the stored stream is unreadable                     stopped, then opening at the settled cursor
-`hold(True)`: this node may be a duplicate                  held, then as after the hello
+`set_paused(True)`: this node may be a duplicate            paused, then as after the hello
 ==========================================================  ========================================================
 
-A peer could make this node replay its log endlessly, so the epochs that a peer forces are rate-limited (`_reopen`).
+A peer could make this node replay its log endlessly, so the epochs that a peer forces are rate-limited.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEp
 
 RETRY_MS = 1_000  # initial backoff for events rejected twice; doubles up to `CYCLE_MS`
 REOPEN_MS = 1_000  # minimum interval between epochs forced by naks, unless a frame is settled in between
-LAZY_MS = 500  # delay before scanning the log for a peer after that peer itself added events
+RESCAN_MS = 500  # delay before scanning the log for a peer after that peer itself added events
 WATERMARKS_MS = 1_000  # minimum interval between watermark reports, so that one covers many acks
 
-_ANOTHER_LINK = Close(CloseCode.DUPLICATE, "another connection carries this stream")
+_TAKEN_OVER = Close(CloseCode.DUPLICATE, "another connection carries this stream")
 
 
-def _due(at_ms: int, now_ms: int, span_ms: int) -> bool:
+def _is_due(at_ms: int, now_ms: int, span_ms: int) -> bool:
     """Return whether a deadline set at most `span_ms` ahead has passed, or the wall clock stepped back."""
     return now_ms >= at_ms or at_ms > now_ms + span_ms
 
@@ -81,7 +81,7 @@ def _check_indexes_untrusted(ack: Ack, staged: Staged) -> None:
 
 
 class Sender:
-    """The in-memory state of one outbound stream. `stop` and `hold` pause it without changing stored state."""
+    """The in-memory state of one outbound stream. Stopping or pausing it changes no stored state."""
 
     def __init__(self, outbound: OutboundStream | None, past_epochs: Iterable[bytes]) -> None:
         # The stored stream, including acks that no job has settled yet.
@@ -91,7 +91,7 @@ class Sender:
         self._unsettled: deque[Staged] = deque()
         self._rewound_ms = 0  # when the stream last restarted at genesis
         self._replaces: tuple[ReplacedEpoch, ...] = ()  # points in earlier epochs from which the peer may resume
-        self._past = set(past_epochs)  # late acks for these are ignored, not errors
+        self._past_epochs = set(past_epochs)  # late acks for these are ignored, not errors
         if outbound is not None:
             self._load(outbound)
         self._known_no = self._last_no()  # the last frame known to be staged
@@ -104,7 +104,7 @@ class Sender:
         self._requests: deque[Request] = deque()
         self._stage_wanted = False  # the log may have something to send
         self._live_wanted = False  # there may be live events to send
-        self._lazy_at: int | None = None  # when to scan the log after the peer itself added to it
+        self._rescan_at: int | None = None  # when to scan the log after the peer itself added to it
         self._retry_rejected = False  # the next staging also offers rejected events again
         self._watermarks_wanted = False
         self._watermarks_asked = False  # the running job was asked for one
@@ -112,7 +112,7 @@ class Sender:
         self._watermarks_at = 0
         # Feature `offer`.
         self._offer_delay: OfferDelay | None = None
-        self.linked: frozenset[bytes] | None = None  # the peer's connections, as it reported them
+        self.peer_links: frozenset[bytes] | None = None  # the peer's connections, as it reported them
         # Backoff for rejected events.
         self._has_rejections = False
         self._retry_at = 0
@@ -120,21 +120,21 @@ class Sender:
         self._cycle_at = 0
         # Flow control and live events.
         self._window = SendWindow()
-        self._more = False  # there was more to stage than there was room
-        self._live = False  # feature `live` was negotiated
+        self._has_backlog = False  # there was more to stage than there was room
+        self._supports_live = False  # feature `live` was negotiated
         self._live_after = 0  # events up to this log position are no longer sent live
         # Whether jobs may start.
         self._busy = False
-        self._greeted = False
+        self._has_hello = False
         self._peer_position: Inbound | None = None  # from the peer's hello
-        self._opened = False  # whether we sent an `open` on this connection
+        self._sent_open = False  # whether we sent an `open` on this connection
         self._stopped = False
-        self._held = False
+        self._paused = False
 
     # --- State.
 
     @property
-    def after(self) -> tuple[bytes, int]:
+    def last_staged(self) -> tuple[bytes, int]:
         """The epoch and number of the last staged frame (profile §8, `watermarks.after`)."""
         return self._epoch or bytes(8), self._known_no
 
@@ -156,19 +156,19 @@ class Sender:
     @property
     def is_sending(self) -> bool:
         """Whether frames await an ack, or are about to be staged."""
-        return bool(self._unsettled) or not (self.idle or self._held or self._stopped)
+        return bool(self._unsettled) or not (self.idle or self._paused or self._stopped)
 
     def next_timer(self) -> int | None:
         """Return when `pump` must next be called if no input arrives."""
-        if self._busy or self._held or not self._greeted:
+        if self._busy or self._paused or not self._has_hello:
             return None
         if self._stopped:
             return self._cycle_at
         if self._opening is not None:
             return self._open_at
         due = [self._cycle_at]
-        if self._lazy_at is not None:
-            due.append(self._lazy_at)
+        if self._rescan_at is not None:
+            due.append(self._rescan_at)
         if self._can_report_watermarks:
             due.append(self._watermarks_at)
         if self._offer_delay is not None and self._offer_delay.next_timer is not None:
@@ -183,27 +183,27 @@ class Sender:
     def _wants_report(self) -> bool:
         """Whether to report watermarks. With offers, that waits until the peer has listed its connections."""
         # No offer is sent before then, and the peer would mistake the report for the end of our backlog.
-        return self._watermarks_wanted and (self._offer_delay is None or self.linked is not None)
+        return self._watermarks_wanted and (self._offer_delay is None or self.peer_links is not None)
 
     # --- Inputs.
 
-    def greeted(self, inbound: Inbound | None, now_ms: int, *, live: bool = False) -> list[Effect]:
+    def hello_received(self, inbound: Inbound | None, now_ms: int, *, live: bool = False) -> list[Effect]:
         """Resume the epoch or start a new one, according to the peer's hello (profile §8, "Resuming")."""
-        self._greeted = True
-        self._live = self._live_wanted = live
+        self._has_hello = True
+        self._supports_live = self._live_wanted = live
         self._peer_position = inbound
         self._cycle_at = now_ms + CYCLE_MS
-        return self._begin(now_ms)
+        return self._resume_or_restart(now_ms)
 
-    def offers(self, *, first: bool) -> None:
+    def enable_offers(self, *, first: bool) -> None:
         """Enable offers of relayed events. `first` says whether this side offers before the peer."""
         self._offer_delay = OfferDelay(first=first)
 
-    def linked_to(self, sites: frozenset[bytes]) -> None:
+    def set_peer_links(self, sites: frozenset[bytes]) -> None:
         """Record the peer's connections. If it lost one, stop delaying that author's events: it needs them from us."""
-        gone = self.linked is None or self.linked - sites
-        self.linked = sites
-        if gone:
+        may_have_lost_one = self.peer_links is None or self.peer_links - sites
+        self.peer_links = sites
+        if may_have_lost_one:
             self._stage_wanted = True
             self._watermarks_wanted = True
 
@@ -218,10 +218,10 @@ class Sender:
         if self._stopped and self._epoch is None:
             return  # the cursor is unreadable, so the ack cannot be matched
         if ack.epoch != self._epoch:
-            if ack.epoch not in self._past:
+            if ack.epoch not in self._past_epochs:
                 raise ProtocolError("an ack names an unknown epoch")
             return
-        if 0 < ack.no <= self._settled_no:
+        if 0 < ack.no <= self._settled_no:  # a resent frame is acknowledged twice
             if ack.no == self._settled_no and ack.digest != self._settled_digest:
                 raise ProtocolError("an ack's digest differs from the settled frame's")
             return
@@ -231,7 +231,7 @@ class Sender:
         _check_indexes_untrusted(ack, oldest)
         self._unsettled.popleft()
         self._settled_no, self._settled_digest = ack.no, ack.digest
-        self._window.settled(ack.no, now_ms, more=self._more)
+        self._window.settled(ack.no, now_ms, more=self._has_backlog)
         self._acks.append(
             Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.hlc, dropped=ack.dropped)
         )
@@ -245,12 +245,12 @@ class Sender:
         if nak.epoch != self._epoch or self._opening is not None or self._stopped:
             return
         if nak.expected <= self._settled_no:
-            self._reopen("genesis", now_ms)
+            self._schedule_epoch("genesis", now_ms)
         elif nak.expected <= self._known_no:
             if self._resend_from is None or nak.expected < self._resend_from:
                 self._resend_from = nak.expected
         else:
-            self._reopen("settled", now_ms)
+            self._schedule_epoch("settled", now_ms)
 
     def request_untrusted(self, request: Request) -> bool:
         """Queue a request. Return False if the queue is full; the peer repeats the request when it reconnects."""
@@ -259,18 +259,18 @@ class Sender:
         self._requests.append(request)
         return True
 
-    def grew(self, now_ms: int) -> None:
+    def log_grew(self, now_ms: int) -> None:
         """Schedule staging because the log grew, including rejected events whose backoff has ended."""
-        if self._has_rejections and self.idle and _due(self._retry_at, now_ms, CYCLE_MS):
+        if self._has_rejections and self.idle and _is_due(self._retry_at, now_ms, CYCLE_MS):
             self._retry_rejected = True
         self._stage_wanted = True
-        self._live_wanted = self._live
-        self._lazy_at = None
+        self._live_wanted = self._supports_live
+        self._rescan_at = None
 
-    def grew_by_peer(self, now_ms: int) -> None:
-        """Schedule staging after `LAZY_MS`: events that came from this peer are not urgent to relay back."""
-        if self._lazy_at is None:
-            self._lazy_at = now_ms + LAZY_MS
+    def log_grew_by_peer(self, now_ms: int) -> None:
+        """Schedule staging after `RESCAN_MS`: events that came from this peer are not urgent to relay back."""
+        if self._rescan_at is None:
+            self._rescan_at = now_ms + RESCAN_MS
 
     def watermarks_advanced(self, now_ms: int) -> None:
         """Report watermarks without delay. Used for rare changes, such as adopting a peer's claims."""
@@ -284,13 +284,14 @@ class Sender:
     def refilter(self, now_ms: int, *, widened: bool) -> None:
         """Apply a policy change: discard staged frames unless the policy `widened`, then stage again."""
         if self._epoch is not None and self._unsettled and not widened:
-            self._reopen("settled", now_ms, forced=False)
-        self.grew(now_ms)
+            self._schedule_epoch("settled", now_ms, forced=False)
+        self.log_grew(now_ms)
 
-    def hold(self, held: bool, now_ms: int) -> list[Effect]:
+    def set_paused(self, paused: bool, now_ms: int) -> list[Effect]:
         """Pause or resume publishing. While paused, acks still settle but nothing is staged, sent or opened."""
-        before, self._held = self._held, held
-        return self._begin(now_ms) if before and not held and self._greeted else []
+        resumes = self._paused and not paused
+        self._paused = paused
+        return self._resume_or_restart(now_ms) if resumes and self._has_hello else []
 
     def stop(self) -> None:
         """Stop the stream without moving its cursor, because its state is unreadable (profile §8.9).
@@ -309,14 +310,14 @@ class Sender:
 
     def pump(self, now_ms: int) -> list[Effect]:
         """Return the next job, if one is due and none is running."""
-        if self._busy or not self._greeted:
+        if self._busy or not self._has_hello:
             return []
         if self._stopped and not self._retry_stopped(now_ms):
             return []
-        if _due(self._cycle_at, now_ms, CYCLE_MS):
+        if _is_due(self._cycle_at, now_ms, CYCLE_MS):
             self._start_cycle(now_ms)
-        if self._lazy_at is not None and _due(self._lazy_at, now_ms, LAZY_MS):
-            self.grew(now_ms)
+        if self._rescan_at is not None and _is_due(self._rescan_at, now_ms, RESCAN_MS):
+            self.log_grew(now_ms)
         if self._offer_delay is not None and self._offer_delay.is_due(now_ms):
             self._stage_wanted = True
         job = self._next_job(now_ms)
@@ -327,40 +328,40 @@ class Sender:
 
     def _retry_stopped(self, now_ms: int) -> bool:
         """Return whether a stopped stream may run a job: to retry once per cycle, or to settle acks."""
-        if not self._held and _due(self._cycle_at, now_ms, CYCLE_MS):
+        if not self._paused and _is_due(self._cycle_at, now_ms, CYCLE_MS):
             self._stopped = False
-            self._reopen("settled", now_ms, forced=False)
+            self._schedule_epoch("settled", now_ms, forced=False)
         return not self._stopped or bool(self._acks)
 
     def advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
         """Send the newly staged frames. None means that another connection took over the stream."""
         self._busy = False
         if result is None:
-            return [_ANOTHER_LINK]
+            return [_TAKEN_OVER]
         self._forget_settled(result.settled_no)
-        self._more = result.more
+        self._has_backlog = result.more
         self._stage_wanted = self._stage_wanted or result.more
         self._live_after = result.live_after
         if self._watermarks_asked:
             self._watermarks_blocked = result.watermarks is None
-            if self._watermarks_blocked:
+            if self._watermarks_blocked:  # events remain to be staged first, so ask again after the next ack
                 self._watermarks_wanted = True
                 self._watermarks_at = now_ms
         if self._offer_delay is not None and result.seen_to is not None:
-            self._offer_delay.noted(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
-        fresh = self._track_staged(result.frames)
-        if self._opening is not None or self._resend_from is not None or self._held:
+            self._offer_delay.log_scanned(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
+        new_frames = self._track_staged(result.frames)
+        if self._opening is not None or self._resend_from is not None or self._paused:
             return []  # they go out with the resend, or are discarded
-        return self._send(fresh, now_ms)
+        return self._send(new_frames, now_ms)
 
     def resent(self, frames: tuple[StagedFrame, ...] | None, now_ms: int) -> list[Effect]:
         """Resend staged frames. None means that they were staged under an outdated filter and must be discarded."""
         self._busy = False
         if frames is None:
-            self._reopen("settled", now_ms, forced=False)
+            self._schedule_epoch("settled", now_ms, forced=False)
             return []
         self._track_staged(frames)
-        if self._opening is not None or self._held:  # the stream changed while the job ran
+        if self._opening is not None or self._paused:  # the stream changed while the job ran
             return []
         return self._send([each for each in frames if each.staged.no > self._settled_no], now_ms)
 
@@ -368,9 +369,9 @@ class Sender:
         """Announce a newly stored epoch to the peer and start staging."""
         self._busy = False
         if outbound is None:
-            return [_ANOTHER_LINK]
+            return [_TAKEN_OVER]
         if self._epoch is not None:
-            self._past.add(self._epoch)
+            self._past_epochs.add(self._epoch)
         self._load(outbound)
         self._known_no = self._last_no()
         self._acks.clear()  # they refer to frames discarded with the old epoch
@@ -378,9 +379,9 @@ class Sender:
         self._resend_from = None
         self._stage_wanted = self._retry_rejected = True
         self._live_after = 0
-        self._live_wanted = self._live
+        self._live_wanted = self._supports_live
         self._window.forget_all()
-        return [] if self._held else [self._open_frame()]
+        return [] if self._paused else [self._open_frame()]
 
     def answer_stored(self) -> None:
         """Start staging the answer to a request, now that it is queued durably."""
@@ -389,19 +390,20 @@ class Sender:
 
     # --- Decisions.
 
-    def _begin(self, now_ms: int) -> list[Effect]:
+    def _resume_or_restart(self, now_ms: int) -> list[Effect]:
         """Resume or restart the stream, and start a cycle."""
         self._stage_wanted = self._retry_rejected = True
-        if self._stopped or self._held:
+        if self._stopped or self._paused:
             return []
-        if self._epoch is not None and (self._opened or self._same_stream() or self._just_rewound(now_ms)):
-            if not self._live and any(each.live for each in self._unsettled):
-                self._reopen("settled", now_ms, forced=False)  # the peer no longer supports live frames
-                return []
-            self._resend_from = self._settled_no + 1 if self._unsettled else None
-            return [self._open_frame()]
-        self._reopen("genesis", now_ms)
-        return []
+        can_resume = self._epoch is not None and (self._sent_open or self._same_stream() or self._just_rewound(now_ms))
+        if not can_resume:
+            self._schedule_epoch("genesis", now_ms)
+            return []
+        if not self._supports_live and any(each.live for each in self._unsettled):
+            self._schedule_epoch("settled", now_ms, forced=False)  # the peer no longer supports live frames
+            return []
+        self._resend_from = self._settled_no + 1 if self._unsettled else None
+        return [self._open_frame()]
 
     def _just_rewound(self, now_ms: int) -> bool:
         """Return whether the stream restarted at genesis moments ago, but the peer disconnected before seeing it.
@@ -432,17 +434,17 @@ class Sender:
             self._watermarks_wanted = True
         if not self._has_rejections:  # the peer has rejected nothing since the last retry
             self._retry_backoff_ms = 0
-        self._retry_rejected = self._retry_rejected or _due(self._retry_at, now_ms, CYCLE_MS)
+        self._retry_rejected = self._retry_rejected or _is_due(self._retry_at, now_ms, CYCLE_MS)
 
     def _next_job(self, now_ms: int) -> Effect | None:
         """Return the most urgent job, following the table of phases above, or None."""
-        cannot_stage = self._opening is not None or self._resend_from is not None or self._held or self._stopped
+        cannot_stage = self._opening is not None or self._resend_from is not None or self._paused or self._stopped
         if self._acks and cannot_stage:
-            return self._advance(now_ms, room=0)  # settle first: a new epoch starts at the settled cursor
-        if self._held or self._stopped:
+            return self._advance_job(now_ms, room=0)  # settle first: a new epoch starts at the settled cursor
+        if self._paused or self._stopped:
             return None
         if self._opening is not None:
-            return NewEpoch(self._epoch, self._opening) if _due(self._open_at, now_ms, GENESIS_REWIND_MS) else None
+            return NewEpoch(self._epoch, self._opening) if _is_due(self._open_at, now_ms, GENESIS_REWIND_MS) else None
         if self._resend_from is not None:
             assert self._epoch is not None
             first = max(self._resend_from, self._settled_no + 1)
@@ -451,54 +453,56 @@ class Sender:
         if self._requests:
             return Answer(self._requests.popleft())
         room, live_room = self._room(), self._live_room()
-        report_due = self._can_report_watermarks and _due(self._watermarks_at, now_ms, WATERMARKS_MS)
+        report_due = self._can_report_watermarks and _is_due(self._watermarks_at, now_ms, WATERMARKS_MS)
         if self._acks or report_due or (room > 0 and self._stage_wanted) or (live_room > 0 and self._live_wanted):
-            return self._advance(now_ms, room, live_room)
+            return self._advance_job(now_ms, room, live_room)
         return None
 
     def _room(self) -> int:
         """Return how many backlog frames may be staged. Part of the window is reserved for live frames."""
-        live = sum(each.live for each in self._unsettled)
-        window = WINDOW_FRAMES - len(self._unsettled) - (max(LIVE_FRAMES - live, 0) if self._live else 0)
-        return max(min(window, self._window.room), 0)
+        live_in_flight = sum(each.live for each in self._unsettled)
+        reserved = max(LIVE_FRAMES - live_in_flight, 0) if self._supports_live else 0
+        free = WINDOW_FRAMES - len(self._unsettled) - reserved
+        return max(min(free, self._window.room), 0)
 
     def _live_room(self) -> int:
         """Return how many live frames may be staged."""
-        if not self._live:
+        if not self._supports_live:
             return 0
         live = sum(each.live for each in self._unsettled)
         return min(LIVE_FRAMES - live, WINDOW_FRAMES - len(self._unsettled))
 
-    def _advance(self, now_ms: int, room: int, live_room: int = 0) -> Effect | None:
+    def _advance_job(self, now_ms: int, room: int, live_room: int = 0) -> Effect | None:
         """Return the job that settles acks and stages up to `room` frames, and clear the work that it takes over."""
         if self._epoch is None:
             return None
-        watermarks = self._wants_report and room > 0 and _due(self._watermarks_at, now_ms, WATERMARKS_MS)
         job = Advance(
-            self._epoch,
-            tuple(self._acks),
-            self._known_no,
-            room,
-            self._retry_rejected and room > 0,
-            watermarks,
-            self._window.events,
-            self._live_after,
-            live_room,
-            self.linked,
-            0 if self._offer_delay is None else self._offer_delay.due_to,
+            epoch=self._epoch,
+            settled=tuple(self._acks),
+            known_no=self._known_no,
+            room=room,
+            retry=self._retry_rejected and room > 0,
+            watermarks=self._wants_report and room > 0 and _is_due(self._watermarks_at, now_ms, WATERMARKS_MS),
+            batch=self._window.events,
+            live_after=self._live_after,
+            live_room=live_room,
+            linked=self.peer_links,
+            offer_to=0 if self._offer_delay is None else self._offer_delay.due_to,
         )
         self._acks.clear()
-        self._live_wanted = self._live_wanted and not live_room
+        if live_room:
+            self._live_wanted = False
         if room > 0:
             self._stage_wanted = self._retry_rejected = False
-            self._has_rejections = self._has_rejections and not job.retry
-        self._watermarks_asked = watermarks
-        if watermarks:
+        if job.retry:
+            self._has_rejections = False
+        self._watermarks_asked = job.watermarks
+        if job.watermarks:
             self._watermarks_wanted = False
             self._watermarks_at = now_ms + WATERMARKS_MS
         return job
 
-    def _reopen(self, at: RewindPoint, now_ms: int, *, forced: bool = True) -> None:
+    def _schedule_epoch(self, at: RewindPoint, now_ms: int, *, forced: bool = True) -> None:
         """Schedule a new epoch. Those `forced` by the peer are rate-limited; others start at once."""
         # A scheduled epoch is replaced only by one that goes further back, or starts sooner.
         if self._opening is not None and (at == "settled" or (forced and self._opening == "genesis")):
@@ -521,7 +525,7 @@ class Sender:
 
     def _open_frame(self) -> SendEvents:
         assert self._epoch is not None
-        self._opened = True
+        self._sent_open = True
         return SendEvents(frame(encode_frame(Open(epoch=self._epoch, next=self._settled_no + 1))))
 
     def _send(self, frames: Iterable[StagedFrame], now_ms: int) -> list[Effect]:
@@ -544,15 +548,15 @@ class Sender:
 
     def _track_staged(self, frames: Iterable[StagedFrame]) -> list[StagedFrame]:
         """Track and return the new frames staged by the last job or by another session for this peer."""
-        fresh = [each for each in frames if each.staged.no > self._known_no]
-        self._unsettled.extend(each.staged for each in fresh)
-        if fresh:
-            self._known_no = fresh[-1].staged.no
-        return fresh
+        new_frames = [each for each in frames if each.staged.no > self._known_no]
+        self._unsettled.extend(each.staged for each in new_frames)
+        if new_frames:
+            self._known_no = new_frames[-1].staged.no
+        return new_frames
 
     def _forget_settled(self, settled_no: int) -> None:
         """Drop frames that an overlapping session for this peer has settled."""
         while self._unsettled and self._unsettled[0].no <= settled_no:
-            gone = self._unsettled.popleft()
-            self._settled_no, self._settled_digest = gone.no, gone.digest
-            self._window.forget(gone.no)
+            settled = self._unsettled.popleft()
+            self._settled_no, self._settled_digest = settled.no, settled.digest
+            self._window.forget(settled.no)

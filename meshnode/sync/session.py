@@ -18,8 +18,8 @@ closed    `_closed`           are ignored
 Frames must be kept because the peer does not wait for this node's disk, and because QUIC does not order one stream
 against another: events can arrive before the hello that lists their features.
 
-Inputs that can cause work go through `_guarded`, which turns a ProtocolError into a `Close` and then starts the jobs
-that are due. `_guarded(list, now_ms)` processes no input and only starts jobs.
+Inputs that can cause work go through `_process`, which turns a ProtocolError into a `Close` and then starts the jobs
+that are due.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from meshnode.sync.handshake import (
     hello_effects,
     own_hello,
     truncate_label,
-    without_features,
+    without_covering,
     without_skew,
 )
 from meshnode.sync.link_reports import LinkReporter
@@ -190,7 +190,7 @@ class SyncSession:
     @property
     def peer_sent_watermarks(self) -> bool:
         """Whether the peer has reported watermarks, which it first does once its whole backlog is on the way."""
-        return self._received_watermarks.told
+        return self._received_watermarks.has_reported
 
     @property
     def awaits_backlog(self) -> bool:
@@ -207,18 +207,18 @@ class SyncSession:
         if self._closed or self._leaving or self._sender is None:
             return None
         due = [self._sender.next_timer(), self._sent_watermarks.next_timer()]
-        if self._offers:
+        if self._uses_offers:
             due.append(self._links.next_timer())
         return min((each for each in due if each is not None), default=None)
 
     @property
     def peer_links(self) -> frozenset[bytes] | None:
         """The peer's connections, or None if it has not reported them (feature `offer`)."""
-        return self._sender.linked if self._sender else None
+        return self._sender.peer_links if self._sender else None
 
     # --- Inputs from the connection.
 
-    def open_to_stranger(self) -> list[Effect]:
+    def open_to_non_member(self) -> list[Effect]:
         """Open the control stream of a link that we dialed, or an unknown peer could not introduce itself on it.
 
         The frame has no records, because the peer may not be a member.
@@ -238,24 +238,24 @@ class SyncSession:
         effects: list[Effect] = []
         if state.outbound_fault is not None:
             effects.extend(self._stop_sending(state.outbound_fault))
-        self._sender.hold(self._publishing_paused, now_ms)
+        self._sender.set_paused(self._publishing_paused, now_ms)
         if self._greeting.introduce:
             effects.append(control_message(Introduce(records=self._greeting.introduce)))
-        effects.append(control_message(own_hello(self._greeting, state, self._receiver.holds, now_ms)))
+        effects.append(control_message(own_hello(self._greeting, state, self._receiver.position, now_ms)))
         early = self._early.take_control()
-        return effects + self._guarded(lambda: self._control_frames_untrusted(early, now_ms), now_ms)
+        return effects + self._process(lambda: self._control_frames_untrusted(early, now_ms), now_ms)
 
     def control_untrusted(self, data: bytes, now_ms: int) -> list[Effect]:
         """Process any number of bytes from the control stream."""
-        return self._guarded(lambda: self._control_frames_untrusted(self._control.feed(data), now_ms), now_ms)
+        return self._process(lambda: self._control_frames_untrusted(self._control.feed(data), now_ms), now_ms)
 
     def events_untrusted(self, data: bytes, now_ms: int) -> list[Effect]:
         """Process any number of bytes from the peer's event stream."""
-        return self._guarded(lambda: self._event_frames_untrusted(self._events.feed(data)), now_ms)
+        return self._process(lambda: self._event_frames_untrusted(self._events.feed(data)), now_ms)
 
     def timer(self, now_ms: int) -> list[Effect]:
         """Run the work that `next_timer` scheduled. Safe to call at any time."""
-        return self._guarded(list, now_ms)
+        return self._start_due_jobs(now_ms)
 
     def send_bye(self, code: CloseCode, reason: str) -> list[Effect]:
         """Send the reason for disconnecting and close the session."""
@@ -270,27 +270,27 @@ class SyncSession:
     def log_grew(self, now_ms: int) -> list[Effect]:
         """Handle events or records committed outside this session."""
         if self._sender is not None:
-            self._sender.grew(now_ms)
+            self._sender.log_grew(now_ms)
             self._sender.want_watermarks()
-            self._sent_watermarks.written(now_ms)
-        return self._guarded(list, now_ms)
+            self._sent_watermarks.postpone(now_ms)
+        return self._start_due_jobs(now_ms)
 
     def wake(self, now_ms: int) -> list[Effect]:
         """Start a sync cycle now."""
         if self._sender is not None:
             self._sender.wake(now_ms)
-        return self._guarded(list, now_ms)
+        return self._start_due_jobs(now_ms)
 
     def linked(self, sites: Iterable[bytes], now_ms: int) -> list[Effect]:
         """Update the list of sites that this node is connected to."""
         self._links.set_links(sites)
-        return self._guarded(list, now_ms)
+        return self._start_due_jobs(now_ms)
 
     def hurry(self, now_ms: int) -> list[Effect]:
         """Send delayed offers now, because a caller is waiting for the peer to catch up."""
         if self._sender is not None:
             self._sender.hurry()
-        return self._guarded(list, now_ms)
+        return self._start_due_jobs(now_ms)
 
     def requests(self, bodies: Iterable[bytes], now_ms: int) -> list[Effect]:
         """Send this node's outstanding requests (CBOR frames), each once per connection."""
@@ -298,31 +298,33 @@ class SyncSession:
         self._requested.update(dict.fromkeys(fresh))
         return [] if self.hello is None or self._closed else self._send_requests(fresh)
 
-    def compare(self, message: CompareFrame) -> list[Effect]:
+    def send_comparison(self, message: CompareFrame) -> list[Effect]:
         """Send a comparison frame, if the peer agreed to the feature."""
-        feature = FEATURE_CHECKSUMS if isinstance(message, ChecksumsRequest | ChecksumsResponse) else FEATURE_VERIFY
-        feature = FEATURE_DELETED if isinstance(message, DeletedFrame) else feature
-        return [control_message(message)] if feature in self._features and not self._closed else []
+        if isinstance(message, DeletedFrame):
+            return self._send_if_supported(FEATURE_DELETED, message)
+        if isinstance(message, ChecksumsRequest | ChecksumsResponse):
+            return self._send_if_supported(FEATURE_CHECKSUMS, message)
+        return self._send_if_supported(FEATURE_VERIFY, message)
 
-    def progress(self, message: Progress) -> list[Effect]:
+    def send_progress(self, message: Progress) -> list[Effect]:
         """Send progress reports, if the peer agreed to the feature."""
-        return [control_message(message)] if FEATURE_PROGRESS in self._features and not self._closed else []
+        return self._send_if_supported(FEATURE_PROGRESS, message)
 
-    def pending(self, events: int) -> list[Effect]:
+    def send_backlog(self, events: int) -> list[Effect]:
         """Tell the peer how many events remain to be sent, if it agreed to the feature."""
-        return [control_message(Pending(events))] if FEATURE_BACKLOG in self._features and not self._closed else []
+        return self._send_if_supported(FEATURE_BACKLOG, Pending(events))
 
-    def iroh_records(self, message: IrohRecords) -> list[Effect]:
+    def send_iroh_records(self, message: IrohRecords) -> list[Effect]:
         """Send iroh records, if the peer agreed to the feature."""
-        return [control_message(message)] if FEATURE_IROH in self._features and not self._closed else []
+        return self._send_if_supported(FEATURE_IROH, message)
 
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Allow or pause sending events. It pauses while another copy of this device may be running (profile §8.8)."""
         self._publishing_paused = not allowed
         if self._sender is None:
             return []
-        begun = self._sender.hold(self._publishing_paused, now_ms)
-        return self._guarded(lambda: begun, now_ms)
+        effects = self._sender.set_paused(self._publishing_paused, now_ms)
+        return self._process(lambda: effects, now_ms)
 
     def policy_changed(self, now_ms: int, *, widened: bool) -> list[Effect]:
         """Apply a policy change. Staged frames are rebuilt unless the policy only `widened`.
@@ -331,45 +333,47 @@ class SyncSession:
         """
         if self._sender is not None:
             self._sender.refilter(now_ms, widened=widened)
-        return self._guarded(list, now_ms)
+        return self._start_due_jobs(now_ms)
 
     # --- Job results.
 
     def advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
         """Send the frames that an `Advance` job has stored. None means that another session took over the stream."""
-        return self._guarded(lambda: self._advanced(result, now_ms), now_ms)
+        return self._process(lambda: self._advanced(result, now_ms), now_ms)
 
     def resent(self, frames: tuple[StagedFrame, ...] | None, now_ms: int) -> list[Effect]:
         """Handle the result of `Resend`. None means that the staged frames no longer pass the peer's filter."""
-        return self._guarded(lambda: self._sending().resent(frames, now_ms), now_ms)
+        return self._process(lambda: self._started_sender().resent(frames, now_ms), now_ms)
 
     def epoch_opened(self, stream: OutboundStream | None, now_ms: int) -> list[Effect]:
         """Handle the result of `NewEpoch`. None means that another session changed the stored epoch."""
         self._sent_watermarks = SentWatermarks()  # reports tied to the old epoch may never have taken effect
-        return self._guarded(lambda: self._sending().epoch_opened(stream), now_ms)
+        return self._process(lambda: self._started_sender().epoch_opened(stream), now_ms)
 
     def answer_stored(self, stored: bool, now_ms: int) -> list[Effect]:
         """Handle the result of `Answer`. False means that the peer has too many unanswered requests."""
-        self._sending().answer_stored()
+        self._started_sender().answer_stored()
         notice = Notice("request-limit", "the peer has too many unanswered requests")
-        return self._guarded(lambda: [] if stored else [notice], now_ms)
+        return self._process(lambda: [] if stored else [notice], now_ms)
 
     def committed(self, result: CommitResult | None, now_ms: int) -> list[Effect]:
         """Acknowledge the frames that a `Commit` has stored, and schedule the watermark reports that follow from it."""
-        self._sending().want_watermarks()
-        if result is not None and result.claimed:
-            self._sending().watermarks_advanced(now_ms)
-        if result is not None and result.added:
-            self._sent_watermarks.written(now_ms)
-        if result is not None and (result.added or result.offered):
-            self._sending().grew_by_peer(now_ms)
-        if result is not None and result.answered:
-            self._received_watermarks.again()  # the open request may have kept us from adopting them
-        return self._guarded(lambda: self._committed(result), now_ms)
+        sender = self._started_sender()
+        sender.want_watermarks()
+        if result is not None:
+            if result.claimed:  # we adopted some of the peer's watermarks
+                sender.watermarks_advanced(now_ms)
+            if result.added:
+                self._sent_watermarks.postpone(now_ms)
+            if result.added or result.offered:  # our cursors can pass the events that the peer has shown it has
+                sender.log_grew_by_peer(now_ms)
+            if result.answered:  # our open history request may have kept us from adopting its watermarks
+                self._received_watermarks.requeue_claims()
+        return self._process(lambda: self._committed(result), now_ms)
 
     def stream_failed(self, reason: str, now_ms: int) -> list[Effect]:
         """Stop sending because a job found unreadable state. Receiving continues (profile §8.9)."""
-        return self._guarded(lambda: self._stop_sending(reason), now_ms)
+        return self._process(lambda: self._stop_sending(reason), now_ms)
 
     # --- Frames.
 
@@ -383,7 +387,7 @@ class SyncSession:
                     return effects
                 effects.extend(self._control_frame_untrusted(cbor, now_ms))
         except ProtocolError as error:
-            return effects + self._end(error)  # earlier frames still take effect
+            return effects + self._fail(error)  # earlier frames still take effect
         return effects
 
     def _control_frame_untrusted(self, cbor: bytes, now_ms: int) -> list[Effect]:
@@ -407,14 +411,14 @@ class SyncSession:
             case Ack():
                 return self._ack_untrusted(message, now_ms)
             case Nak():
-                self._sending().nak_untrusted(message, now_ms)
+                self._started_sender().nak_untrusted(message, now_ms)
             case Request():
-                if not self._sending().request_untrusted(message):
+                if not self._started_sender().request_untrusted(message):
                     return [Notice("request-limit", "the peer sends requests faster than they can be answered")]
             case Watermarks():
                 return self._watermarks_untrusted(message, now_ms)
             case Links():
-                self._sending().linked_to(frozenset(message.sites))
+                self._started_sender().set_peer_links(frozenset(message.sites))
             case Progress():
                 return [PeerProgress(message)]
             case Pending():
@@ -444,7 +448,7 @@ class SyncSession:
         self._features = frozenset(hello.features).intersection(self._greeting.features)
         known = max(self._state.own_newest, dict(self._state.max_hlc).get(self._greeting.site, ZERO))
         outstanding = (*self._requested, *self._state.requests)
-        self._restore_detector.greeted(
+        self._restore_detector.hello_received(
             claimed, skewed=self._greeting.site not in hello.max_hlc, known=known, outstanding=outstanding
         )
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
@@ -453,15 +457,15 @@ class SyncSession:
             effects.append(RolledBack(None, everything=True))  # the lost frames may have included offers
         effects.extend(self._send_requests(self._requested))
         effects.extend(self.requests(self._state.requests, now_ms))
-        if self._offers:
-            self._sending().offers(first=self._greeting.site < self.peer)
+        if self._uses_offers:
+            self._started_sender().enable_offers(first=self._greeting.site < self.peer)
         live = FEATURE_LIVE in self._features
-        effects.extend(self._sending().greeted(hello.inbound, now_ms, live=live))
-        self._sending().want_watermarks()
+        effects.extend(self._started_sender().hello_received(hello.inbound, now_ms, live=live))
+        self._started_sender().want_watermarks()
         return effects + self._event_frames_untrusted(self._early.take_events())
 
     def _ack_untrusted(self, ack: Ack, now_ms: int) -> list[Effect]:
-        self._sending().ack_untrusted(ack, now_ms)
+        self._started_sender().ack_untrusted(ack, now_ms)
         if beyond_skew(ack.hlc.physical, now_ms):
             return [Notice("skew", "a timestamp in the peer's ack is too far in the future")]
         return []
@@ -482,7 +486,7 @@ class SyncSession:
             for cbor in frames:
                 effects.extend(self._event_frame_untrusted(cbor))
         except ProtocolError as error:
-            return effects + self._end(error)
+            return effects + self._fail(error)
         return effects
 
     def _event_frame_untrusted(self, cbor: bytes) -> list[Effect]:
@@ -496,7 +500,7 @@ class SyncSession:
     # --- Helpers.
 
     @property
-    def _offers(self) -> bool:
+    def _uses_offers(self) -> bool:
         """Whether relayed events are offered before they are sent."""
         return FEATURE_OFFER in self._features
 
@@ -504,71 +508,81 @@ class SyncSession:
         """Acknowledge committed frames, and request our own history if the peer has events that we lost."""
         effects = self._receiver.committed(result)
         if result is not None:
-            effects.extend(self._restore_detector.claimed(result.own_ahead, self._requested))
-            effects.extend(self._restore_detector.answered(result.answered, result.own_newest))
+            effects.extend(self._restore_detector.claim_received(result.own_ahead, self._requested))
+            effects.extend(self._restore_detector.requests_answered(result.answered, result.own_newest))
         return effects
 
     def _advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
         """Pass the result of an `Advance` job to the sender, and report any watermarks that came with it."""
-        effects = self._sending().advanced(result, now_ms)
-        if not self._sending().is_stalled:
-            self.stopped = ""
+        effects = self._started_sender().advanced(result, now_ms)
+        if not self._started_sender().is_stalled:
+            self.stopped = ""  # clears the reason for an earlier stop
         if result is not None and result.watermarks is not None:
             entries: Sequence[WatermarkEntry] = result.watermarks
-            if self._offers:
+            if self._uses_offers:
+                # These authors reach the peer without a relay, so their watermarks can wait.
                 direct = {self._greeting.site, self.peer, *(self.peer_links or ())}
-                entries = self._sent_watermarks.should_report(entries, direct, now_ms)
-            effects.extend(map(control_message, self._sent_watermarks.messages(entries, *self._sending().after)))
+                entries = self._sent_watermarks.select_due(entries, direct, now_ms)
+            effects.extend(
+                map(control_message, self._sent_watermarks.messages(entries, *self._started_sender().last_staged))
+            )
         return effects
 
-    def _links_changed(self, now_ms: int) -> list[Effect]:
+    def _report_links(self, now_ms: int) -> list[Effect]:
         """Report our connections if due. The first report follows the hello, even if it is empty."""
-        report = self._links.due(now_ms) if self._offers and self.hello is not None else None
+        report = self._links.due(now_ms) if self._uses_offers and self.hello is not None else None
         return [] if report is None else [control_message(report)]
 
     def _send_requests(self, bodies: Iterable[bytes]) -> list[Effect]:
         """Send stored requests, without fields that the peer does not support."""
         return [
-            SendControl(frame(body if FEATURE_COVERING in self._features else without_features(body)))
+            SendControl(frame(body if FEATURE_COVERING in self._features else without_covering(body)))
             for body in bodies
         ]
 
     def _stop_sending(self, reason: str) -> list[Effect]:
-        self._sending().stop()
+        self._started_sender().stop()
         self.stopped = reason
         return [Notice("unreadable-state", reason)]
 
-    def _sending(self) -> Sender:
+    def _started_sender(self) -> Sender:
         assert self._sender is not None, "the session was not started"
         return self._sender
 
-    def _guarded(self, work: _Work, now_ms: int) -> list[Effect]:
+    def _process(self, work: _Work, now_ms: int) -> list[Effect]:
         """Process one input, then start any jobs that are due. A ProtocolError closes only this connection."""
         if self._closed:
             return []
         try:
             effects = work()
         except ProtocolError as error:
-            effects = self._end(error)
+            effects = self._fail(error)
         if any(isinstance(effect, Close) for effect in effects):
             self._shut_down()
             # Valid acks that preceded the error are dropped. The peer repeats them on the next connection.
             return effects
-        if self._leaving or self._sender is None:
-            return effects
-        effects = [*effects, *self._time_passed(now_ms), *self._links_changed(now_ms)]
+        return [*effects, *self._start_due_jobs(now_ms)]
+
+    def _start_due_jobs(self, now_ms: int) -> list[Effect]:
+        """Return the reports and store jobs that are due, if the session is running."""
+        if self._closed or self._leaving or self._sender is None:
+            return []
+        effects = [*self._time_passed(now_ms), *self._report_links(now_ms)]
         return [*effects, *self._receiver.pump(self._received_watermarks), *self._sender.pump(now_ms)]
+
+    def _send_if_supported(self, feature: str, message: ControlFrame) -> list[Effect]:
+        return [control_message(message)] if feature in self._features and not self._closed else []
 
     def _time_passed(self, now_ms: int) -> Iterator[Effect]:
         """Release our delayed watermarks if they are due, and accept the peer's that were too far in the future."""
         if self._sent_watermarks.is_due(now_ms):
-            self._sending().watermarks_advanced(now_ms)
+            self._started_sender().watermarks_advanced(now_ms)
         accepted = self._received_watermarks.time_passed(now_ms)
         if accepted:
             yield PeerWatermarks(accepted)
         yield from self._restore_detector.time_passed(now_ms, self._requested)
 
-    def _end(self, error: ProtocolError) -> list[Effect]:
+    def _fail(self, error: ProtocolError) -> list[Effect]:
         self._shut_down()
         return [Close(error.code, truncate_label(str(error)))]
 

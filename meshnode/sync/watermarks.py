@@ -28,16 +28,16 @@ class SentWatermarks:
     The first message is sent even if empty, because it signals that the whole backlog is staged.
     """
 
-    __slots__ = ("_at_once", "_due_at", "_has_reported", "_latest_at", "_reported")
+    __slots__ = ("_due_at", "_has_reported", "_latest_at", "_report_all", "_reported")
 
     def __init__(self) -> None:
         self._reported: dict[GroupName, Hlc] = {}
         self._has_reported = False
-        self._at_once = True  # the next report defers nothing
+        self._report_all = True  # the next report defers nothing
         self._due_at: int | None = None  # when deferred entries are due
         self._latest_at = 0  # the limit for postponing them
 
-    def should_report(
+    def select_due(
         self, entries: Sequence[WatermarkEntry], direct: Collection[bytes], now_ms: int
     ) -> Sequence[WatermarkEntry]:
         """Return the entries to report now, deferring those that would change with every write (profile §14.6).
@@ -45,15 +45,17 @@ class SentWatermarks:
         `direct` has the authors whose events reach the peer without a relay. It hardly needs their watermarks from us,
         so after the first report they wait for a pause in writes.
         """
-        waits = any(entry.site in direct and self._reported.get(entry[:3]) != _hlc(entry) for entry in entries)
-        if self._at_once or not waits:
-            self._at_once, self._due_at = False, None
+        has_deferrable = any(entry.site in direct and self._reported.get(entry[:3]) != _hlc(entry) for entry in entries)
+        if self._report_all or not has_deferrable:
+            self._report_all = False
+            self._due_at = None
             return entries
         if self._due_at is None:
-            self._due_at, self._latest_at = now_ms + IDLE_WATERMARKS_MS, now_ms + QUIET_WATERMARKS_MS
+            self._due_at = now_ms + IDLE_WATERMARKS_MS
+            self._latest_at = now_ms + QUIET_WATERMARKS_MS
         return [entry for entry in entries if entry.site not in direct]
 
-    def written(self, now_ms: int) -> None:
+    def postpone(self, now_ms: int) -> None:
         """Postpone deferred entries after a write, up to their limit."""
         if self._due_at is not None:
             self._due_at = min(now_ms + IDLE_WATERMARKS_MS, self._latest_at)
@@ -66,7 +68,8 @@ class SentWatermarks:
         """Return True, once, when deferred entries are due or the wall clock stepped back."""
         if self._due_at is None or now_ms < self._due_at <= now_ms + IDLE_WATERMARKS_MS:
             return False
-        self._at_once, self._due_at = True, None
+        self._report_all = True
+        self._due_at = None
         return True
 
     def messages(self, entries: Iterable[WatermarkEntry], epoch: bytes, no: int) -> Iterator[Watermarks]:
@@ -77,8 +80,11 @@ class SentWatermarks:
             if self._reported.get(group) != hlc:
                 self._reported[group] = hlc
                 advanced.append(entry)
-        first, self._has_reported = not self._has_reported, True
-        for start in range(0, max(len(advanced), first), ENTRIES_PER_MESSAGE):
+        is_first = not self._has_reported
+        self._has_reported = True
+        if is_first and not advanced:
+            yield Watermarks(after=After(epoch, no), entries=())
+        for start in range(0, len(advanced), ENTRIES_PER_MESSAGE):
             yield Watermarks(after=After(epoch, no), entries=tuple(advanced[start : start + ENTRIES_PER_MESSAGE]))
 
 
@@ -94,37 +100,38 @@ class ReceivedWatermarks:
     deferred, not dropped, because the peer will not repeat it on this connection.
     """
 
-    __slots__ = ("_advanced", "_after", "_ahead", "_waiting", "entries", "told")
+    __slots__ = ("_advanced", "_after", "_future", "_waiting", "entries", "has_reported")
 
     def __init__(self) -> None:
         self.entries: dict[GroupName, PeerWatermark] = {}
-        self.told = False  # whether any report arrived
+        self.has_reported = False  # whether any report arrived
         self._after: After | None = None  # the frame that must be committed before the waiting claims apply
-        self._ahead: dict[GroupName, Hlc] = {}  # beyond the skew bound on arrival
+        self._future: dict[GroupName, Hlc] = {}  # beyond the skew bound on arrival
         self._waiting: dict[GroupName, Hlc] = {}  # claims not yet passed to the store
         self._advanced: dict[GroupName, None] = {}  # since the last `drain_advanced`
 
     def take_untrusted(self, message: Watermarks, now_ms: int) -> int:
         """Record a report. Return how many entries were deferred as beyond the skew bound (SSP/1 §5.1)."""
-        skewed, self.told = 0, True
+        self.has_reported = True
+        skewed = 0
         if self._after is None or self._after.epoch != message.after.epoch or self._after.no < message.after.no:
             self._after = message.after
         for entry in message.entries:
             group, hlc = entry[:3], Hlc(entry.physical, entry.logical)
             if beyond_skew(hlc.physical, now_ms):
                 skewed += 1
-                if group in self._ahead or len(self._ahead) < REPORTED_GROUPS_PER_PEER:
-                    self._ahead[group] = hlc
+                if group in self._future or len(self._future) < REPORTED_GROUPS_PER_PEER:
+                    self._future[group] = hlc
             else:
-                self._take(group, hlc, now_ms)
+                self._accept(group, hlc, now_ms)
         return skewed
 
     def time_passed(self, now_ms: int) -> int:
         """Accept deferred claims that are now within the skew bound, and return their number."""
-        near = [group for group, hlc in self._ahead.items() if not beyond_skew(hlc.physical, now_ms)]
-        for group in near:
-            self._take(group, self._ahead.pop(group), now_ms)
-        return len(near)
+        reached = [group for group, hlc in self._future.items() if not beyond_skew(hlc.physical, now_ms)]
+        for group in reached:
+            self._accept(group, self._future.pop(group), now_ms)
+        return len(reached)
 
     def drain_advanced(self) -> dict[GroupName, PeerWatermark]:
         """Return a bounded batch of the entries that advanced since the last call."""
@@ -133,11 +140,11 @@ class ReceivedWatermarks:
             del self._advanced[group]
         return {group: self.entries[group] for group in advanced}
 
-    def again(self) -> None:
+    def requeue_claims(self) -> None:
         """Queue all claims again after a history request was answered: the store may have ignored them until then."""
         self._waiting = {group: mark.hlc for group, mark in self.entries.items()}
 
-    def is_reached(self, epoch: bytes | None, next_no: int) -> bool:
+    def backlog_ends_before(self, epoch: bytes | None, next_no: int) -> bool:
         """Return whether the peer reported the end of its backlog, and it lies before frame `next_no`."""
         return self._after is not None and (self._after.epoch != epoch or self._after.no < next_no)
 
@@ -148,10 +155,11 @@ class ReceivedWatermarks:
         groups = list(islice(self._waiting, ENTRIES_PER_MESSAGE))
         return tuple(WatermarkEntry(*group, *self._waiting.pop(group)) for group in groups)
 
-    def _take(self, group: GroupName, hlc: Hlc, now_ms: int) -> None:
+    def _accept(self, group: GroupName, hlc: Hlc, now_ms: int) -> None:
         """Keep a reported watermark if it has advanced, or if its group is new and within the limit."""
         before = self.entries.get(group)
-        if len(self.entries) < REPORTED_GROUPS_PER_PEER if before is None else before.hlc < hlc:
+        has_room = len(self.entries) < REPORTED_GROUPS_PER_PEER
+        if (before is None and has_room) or (before is not None and before.hlc < hlc):
             self.entries[group] = PeerWatermark(hlc, now_ms)
             self._advanced[group] = None
             self._waiting[group] = hlc

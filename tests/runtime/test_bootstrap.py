@@ -114,16 +114,16 @@ def test_each_notice_kind_is_logged_once_a_minute(caplog: pytest.LogCaptureFixtu
     log = NoticeLog(lambda: now[0])
     notice = StoredNotice("skew", b"s" * 16, "", 1, 0, 0, "too far ahead")
     for _ in range(100):
-        log.tell([notice])
+        log.log([notice])
     assert len(caplog.records) == 1
     now[0] = EVERY_S
-    log.tell([notice])
+    log.log([notice])
     assert "count=100" in caplog.records[-1].getMessage()
 
 
 def test_informational_notices_are_not_warnings(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "meshnode.notices")
-    NoticeLog(lambda: 0.0).tell([StoredNotice(kind, b"s" * 16, "", 1, 0, 0, "text") for kind in ("joined", "skew")])
+    NoticeLog(lambda: 0.0).log([StoredNotice(kind, b"s" * 16, "", 1, 0, 0, "text") for kind in ("joined", "skew")])
     assert [record.levelname for record in caplog.records] == ["INFO", "WARNING"]
 
 

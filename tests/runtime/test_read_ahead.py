@@ -97,12 +97,12 @@ async def test_read_ahead_runs_once_after_small_commits_and_never_fails_the_writ
 
     async with Node(tmp_path, config=loopback()) as node:
         await add_notes(node)
-        with node.storage.ahead.standing(broken), node.storage.ahead.standing(last_change) as standing:
+        with node.storage.ahead.register(broken), node.storage.ahead.register(last_change) as waiting:
             await node.import_rows(TABLE, [note(number) for number in range(FEW_CHANGES + 1)])
-            assert standing.found is None
+            assert waiting.found is None
             receipt = await node.put(TABLE, {"id": "one"}, {})
             await node.put(TABLE, {"id": "two"}, {})
-        assert standing.found == receipt.seq
+        assert waiting.found == receipt.seq
 
 
 async def test_every_subscriber_gets_each_change_exactly_once(tmp_path: Path) -> None:

@@ -78,11 +78,11 @@ def test_a_worker_reports_valid_events() -> None:
     events = all_sorts()
     keys = [(AUTHOR.site, AUTHOR.public_key)]
     with closing(ordinary()) as process:
-        answer = process.opened(VerifyRequest(MESH_ID, keys, events))
+        answer = process.verify(VerifyRequest(MESH_ID, keys, events))
         assert [at for at, each in enumerate(answer) if each is None] == [3, 13, 23, 33, 43, 53]
         opened = [each.event for each in here(events) if isinstance(each, VerifiedEvent)]
         assert repr([each for each in answer if each is not None]) == repr(opened)  # True is not 1, nor -0.0 0
-        assert process.opened(VerifyRequest(MESH_ID, [], events[:1])) == [None]
+        assert process.verify(VerifyRequest(MESH_ID, [], events[:1])) == [None]
 
 
 def test_worker_results_match_local_results(rush: list[bytes]) -> None:
@@ -165,19 +165,19 @@ def test_an_idle_worker_is_stopped(rush: list[bytes]) -> None:
     assert line is not None
     with closing(VerifierPool(lambda: VerifierProcess(line, idle_s=0.01))) as pool:
         pool.verify(rush, DOOR).result()
-        first = pool._seats[-1].process
+        first = pool._slots[-1].process
         assert first is not None
         first._process.wait()
-        first._over.wait()
+        first._stopped.wait()
         pool.verify(rush, DOOR).result()
-        assert pool._seats[-1].process is not first
+        assert pool._slots[-1].process is not first
 
 
 def test_a_worker_inherits_no_environment_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHNODE_PASSPHRASE", "a secret")
     program = "import os, sys; sys.stdin.buffer.read(1); assert 'MESHNODE_PASSPHRASE' not in os.environ"
     with closing(saying(f"{program}; sys.stdout.buffer.write({ONE_REFUSED})")) as process:
-        assert process.opened(VerifyRequest(MESH_ID, [], [b""])) == [None]
+        assert process.verify(VerifyRequest(MESH_ID, [], [b""])) == [None]
 
 
 def test_a_process_that_was_killed_is_replaced_after_a_while(rush: list[bytes]) -> None:
@@ -230,7 +230,7 @@ def test_a_worker_exits_when_the_node_is_killed() -> None:
         "from meshnode.runtime.verifier_client import VerifierProcess, command\n"
         "from meshnode.runtime.verifier_worker import VerifyRequest as Asked\n"
         "process = VerifierProcess(command())\n"
-        "process.opened(Asked(b'', [], [b'']))\n"
+        "process.verify(Asked(b'', [], [b'']))\n"
         "print(process.pid, flush=True)\n"
         "sys.stdin.read()\n"
     )

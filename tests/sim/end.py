@@ -96,7 +96,7 @@ class End:
 
     def progress(self, frame: Progress) -> None:
         """Send progress reports."""
-        self._carry_out(self.session.progress(frame))
+        self._carry_out(self.session.send_progress(frame))
 
     def ask(self) -> None:
         """Send this node's pending requests to the peer."""

@@ -19,14 +19,15 @@ class StreamCompleteness(msgspec.Struct, frozen=True):
     """The completeness of one stream within a transaction. The default, used for local writes, is complete."""
 
     peer: bytes = b""
-    epoch: bool = True  # every frame of the epoch was received
+    has_whole_epoch: bool = True  # every frame of the epoch was received
     requests: tuple[Request | None, ...] = ()  # our unanswered requests to the peer
     restored: tuple[Request | None, ...] = ()  # the same, but only relayed events may be missing
 
     def is_complete_for(self, site: bytes, schema: str, table: str) -> bool:
         """Return whether the stream has delivered this group without gaps so far."""
+        # A request made after our restore only concerns events that the peer relays, not those that it wrote.
         unanswered = self.requests if site == self.peer else (*self.requests, *self.restored)
-        return self.epoch and not any(covers(each, site, schema, table) for each in unanswered)
+        return self.has_whole_epoch and not any(covers(each, site, schema, table) for each in unanswered)
 
 
 def read_completeness(tx: Tx, stream: Stream) -> StreamCompleteness:

@@ -162,6 +162,7 @@ class Context:
             self._joined = None
 
     def _begin(self, tx: Tx) -> None:
+        """Prepare a transaction: reload the state after a failure, and handle a change to the SQLite schema."""
         if self._stale:
             self._load(tx)
         tx.adopted = self.adopted

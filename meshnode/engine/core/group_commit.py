@@ -31,12 +31,12 @@ def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
             except Exception as error:
                 raise _JoinedJobError from error
 
-    commits = context.commits
-    answer = context.run_sharing_commit(first.attempt, join)
-    if joined and context.commits == commits:  # the shared transaction was rolled back
+    commits_before = context.commits
+    complete_first = context.run_sharing_commit(first.attempt, join)
+    if joined and context.commits == commits_before:  # the shared transaction was rolled back
         for job in (first, *joined):
             job.run()
         return
-    answer()
+    complete_first()
     for job, result in zip(joined, results, strict=True):
         job.future.set_result(result)

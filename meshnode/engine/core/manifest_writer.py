@@ -50,8 +50,9 @@ class ManifestKeeper:
 
     def committed(self, tx: Tx, clock_ms: int, schema_version: int) -> None:
         """Update the manifest if the transaction changed anything in it."""
-        before_ms, self._clock_ms = self._clock_ms, clock_ms
-        expired = not before_ms <= self._clock_ms < self._limit_ms  # a deliberate rewind lowers the limit too
+        was_rewound = clock_ms < self._clock_ms  # a deliberate rewind lowers the limit too
+        expired = was_rewound or clock_ms >= self._limit_ms
+        self._clock_ms = clock_ms
         if expired:
             self._limit_ms = self._clock_ms + CLOCK_LEASE_MS
         if expired or tx.manifest_touched or self._schema_version != schema_version:

@@ -168,7 +168,11 @@ def _site_request(context: Context, site: bytes) -> Request:
 
 
 def _request_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) -> None:
-    """Store a request. If an equal one is pending, reuse it and widen what it marks as incomplete."""
+    """Store a request, unless an equal one is pending.
+
+    `restored` says that only relayed events may be missing, so the peer's own watermarks still count meanwhile. A
+    pending request loses that exception if this one lacks it.
+    """
     for request_id, number, body in history_requests.requests(tx):
         request = read_request(body) if number == peer_no else None
         if request is not None and replace(request, id=wanted.id) == wanted:
@@ -191,20 +195,20 @@ def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, in
 def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
     """Resend a table's covering set on every stream that may have skipped it. Return whether there was one."""
     last = context.next_position - 1
-    begun = bundles.reset_all(tx, context.env.wall_ms())
+    any_resent = bundles.reset_all(tx, context.env.wall_ms())
     for stream in outbound_stream.streams(tx):
         if stream.path == BUNDLE_PATH:
             continue
         try:
-            passed = PeerDelivery(tx, stream.peer, stream.path).sent
+            sent = PeerDelivery(tx, stream.peer, stream.path).sent
         except CorruptStateError:
-            passed = Cursors(last, last)  # assume the worst; some events may be sent twice
-        if any(passed):
+            sent = Cursors(last, last)  # assume the worst; some events may be sent twice
+        if any(sent):
             wanted = BackfillSelector(schema, table, covering=True)
-            backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
+            backfills.add(tx, stream, wanted, passed=sent.own, passed_others=sent.others, last=last)
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
-            begun = True
-    return begun
+            any_resent = True
+    return any_resent
 
 
 def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table: str) -> None:

@@ -50,7 +50,9 @@ class Counters:
             meta.write(tx, meta.NEXT_POSITION, self.next_position)
         if self._saved_change != self.next_change:
             meta.write(tx, meta.NEXT_CHANGE, self.next_change)
-        self._saved_clock, self._saved_position, self._saved_change = self.clock, self.next_position, self.next_change
+        self._saved_clock = self.clock
+        self._saved_position = self.next_position
+        self._saved_change = self.next_change
 
     def allocate_position(self) -> int:
         """Return the next log position. Positions are never reused (profile §1)."""
@@ -114,7 +116,8 @@ class MembershipState(msgspec.Struct):
 
     def commit(self) -> None:
         """Mark the current membership as durable."""
-        self.dirty, self._committed = False, self.current
+        self.dirty = False
+        self._committed = self.current
 
     def rollback(self) -> None:
         """Revert at once, so that other threads do not keep trusting an uncommitted member."""
@@ -134,7 +137,8 @@ class SchemaState(msgspec.Struct):
         """Drop the definitions if the schema version has changed."""
         version = tx.execute("PRAGMA schema_version").fetchone()[0]
         if version != self.version:
-            self.version, self.changed = version, True
+            self.version = version
+            self.changed = True
             self.definitions.clear()
 
     def commit(self) -> None:

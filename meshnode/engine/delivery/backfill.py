@@ -38,19 +38,20 @@ _POSITION: Final = struct.Struct(">Q")
 
 def step(context: Context, tx: Tx, stream: Stream) -> bool:
     """Advance a stream's oldest backfill once its resend queue is idle. Return whether any backfill remains."""
-    found = backfills.pending(tx, stream, 2)
-    if not found:
+    pending = backfills.pending(tx, stream, 2)
+    if not pending:
         return False
-    first = found[0]
-    tables = _Tables(tx, first)
+    oldest = pending[0]
+    tables = _Tables(tx, oldest)
     place = None
     if tables:  # an unknown table has no events
-        place = (_cover if first.wanted.covering else _scan)(context, tx, stream, first, tables)
+        queue_next = _queue_covering_sets if oldest.wanted.covering else _queue_history
+        place = queue_next(context, tx, stream, oldest, tables)
     if place is None:
-        backfills.finish(tx, first.no)
+        backfills.finish(tx, oldest.no)
     else:
-        backfills.move(tx, first.no, place)
-    return place is not None or len(found) > 1
+        backfills.move(tx, oldest.no, place)
+    return place is not None or len(pending) > 1
 
 
 class Coverage:
@@ -63,18 +64,18 @@ class Coverage:
     def __init__(self, context: Context) -> None:
         self.scanned = 0  # the log is indexed up to this position
         self._cursors: dict[int, _Cursor] = {}
-        self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
+        self._index = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
 
-    def gather(self, tx: Tx, tables: _Tables, up_to: int) -> None:
+    def extend(self, tx: Tx, tables: _Tables, up_to: int) -> None:
         """Index the next part of the log."""
         if not self._created:
-            self._gathered.create(tx)
+            self._index.create(tx)
             self._created = True
-        self._gathered.add(tx, self._events(tx, tables, up_to))
+        self._index.add(tx, self._next_events(tx, tables, up_to))
 
-    def _events(self, tx: Tx, tables: _Tables, up_to: int) -> Iterator[tuple[int, int, Event]]:
-        """Yield the next events, holding one in memory at a time."""
+    def _next_events(self, tx: Tx, tables: _Tables, up_to: int) -> Iterator[tuple[int, int, Event]]:
+        """Yield (position, table number, event) for the next page of the log, and advance `scanned` past it."""
         outline = event_log.outline_after(tx, self.scanned, up_to, GATHER_ROWS)
         size = 0
         for position, table_no, _, state in outline:
@@ -90,7 +91,7 @@ class Coverage:
             self.scanned = up_to
 
     def cursor(self, backfill: Backfill) -> _Cursor:
-        """Return a backfill's cursor."""
+        """Return a backfill's cursor, or a new one if its stored place differs because it was restarted."""
         cursor = self._cursors.get(backfill.no)
         if cursor is None or cursor.stored != backfill.place:
             cursor = self._cursors[backfill.no] = _Cursor(backfill.place)
@@ -98,7 +99,7 @@ class Coverage:
 
     def after(self, tx: Tx, place: RowIndexEntry) -> list[RowIndexEntry]:
         """Return the next page of the index."""
-        return self._gathered.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
+        return self._index.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
 
     def release(self, backfill: Backfill) -> bool:
         """Remove a finished backfill's cursor. Return whether the index is now unused."""
@@ -107,7 +108,7 @@ class Coverage:
 
     def drop(self, tx: Tx) -> None:
         """Drop the temporary table."""
-        self._gathered.drop(tx)
+        self._index.drop(tx)
 
 
 class Coverages(Cache):
@@ -152,7 +153,7 @@ class _Tables:
         return self._every or table_no in self._numbers
 
 
-def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
+def _queue_history(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
     """Queue the next part of the full history. Return the new cursor, or None at the end."""
     scanned = _POSITION.unpack(backfill.place)[0] if backfill.place else 0
     wanted = backfill.wanted
@@ -160,18 +161,19 @@ def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: 
     if wanted.author and author is None:
         return None
     own_no = context.sites.number(tx, context.site)
-    found = []
-    seen = 0
+    positions = []
+    rows_read = 0
     for position, table_no, site_no, state in event_log.outline_after(tx, scanned, backfill.last, offers.SCAN_ROWS):
-        scanned, seen = position, seen + 1
-        wants = author in (None, site_no) and table_no in tables and state != event_log.UNRESOLVED
-        if wants and _needs_resend(backfill, stream, own_no, position, site_no):
-            found.append(position)
-    resend_queue.add(tx, stream, resend_queue.EVENT, found, waiting=False)
-    return _POSITION.pack(scanned) if seen == offers.SCAN_ROWS else None
+        scanned = position
+        rows_read += 1
+        is_selected = author in (None, site_no) and table_no in tables and state != event_log.UNRESOLVED
+        if is_selected and _needs_resend(backfill, stream, own_no, position, site_no):
+            positions.append(position)
+    resend_queue.add(tx, stream, resend_queue.EVENT, positions, waiting=False)
+    return _POSITION.pack(scanned) if rows_read == offers.SCAN_ROWS else None
 
 
-def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
+def _queue_covering_sets(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
     """Queue the covering sets of the next rows. Return the new cursor, or None at the end."""
     name = (backfill.wanted.schema, backfill.wanted.name)
     coverages = context.cache(Coverages).by_name
@@ -179,8 +181,8 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
     if coverage is None:
         coverage = coverages[name] = Coverage(context)
     cursor = coverage.cursor(backfill)
-    if coverage.scanned < backfill.last:
-        coverage.gather(tx, tables, backfill.last)
+    if coverage.scanned < backfill.last:  # the index must be complete before any row can be judged
+        coverage.extend(tx, tables, backfill.last)
         return backfill.place
     places = coverage.after(tx, cursor.place)
     own_no = context.sites.number(tx, context.site)
@@ -189,7 +191,7 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
     if len(places) == BATCH_EVENTS:
         cursor.stored = _pack(cursor.place)
         return cursor.stored
-    if coverage.release(backfill):
+    if coverage.release(backfill):  # no other backfill uses the index
         del coverages[name]
         coverage.drop(tx)
     return None

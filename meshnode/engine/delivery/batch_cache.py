@@ -21,7 +21,7 @@ from meshnode.wire.deflate import deflated_events
 KEPT: Final = 8  # batches cached; peers that are further apart read the log separately
 
 
-class Place(NamedTuple):
+class _Key(NamedTuple):
     """A cache key: everything that determines a batch, apart from the log rows."""
 
     after: int  # the log position that the batch follows
@@ -51,7 +51,7 @@ class BatchContent(msgspec.Struct):
 class BatchCache(Cache):
     """The most recent batches, oldest first. Used on the writer thread only."""
 
-    _contents: dict[Place, BatchContent] = field(default_factory=dict)
+    _contents: dict[_Key, BatchContent] = field(default_factory=dict)
 
     def log_changed(self) -> None:
         """Drop all cached batches."""
@@ -62,23 +62,23 @@ class BatchCache(Cache):
     ) -> BatchContent:
         """Return a cached `offers.events_after`. The result is shared and must not be modified."""
         version = tx.execute("PRAGMA data_version").fetchone()[0]
-        place = Place(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
+        key = _Key(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
         if tx.log_touched:
             self.log_changed()
-        content = self._contents.get(place)
+        content = self._contents.get(key)
         # A batch that reached the end of the log is outdated once the log has grown.
         if content is not None and (content.last == last or not content.offer.exhausted):
             return content
         offer = offers.events_after(tx, position, peer_no, allowed, last, most, author_no=author_no)
         content = BatchContent(offer, last)
         if offer.positions and not allowed.expires and not tx.log_touched:
-            self._keep(place, content)
+            self._keep(key, content)
         return content
 
-    def _keep(self, place: Place, content: BatchContent) -> None:
+    def _keep(self, key: _Key, content: BatchContent) -> None:
         """Cache a batch as the newest, and drop the oldest beyond the limit."""
-        self._contents.pop(place, None)
-        self._contents[place] = content
+        self._contents.pop(key, None)
+        self._contents[key] = content
         if len(self._contents) > KEPT:
             del self._contents[next(iter(self._contents))]
 

@@ -47,7 +47,7 @@ from meshnode.wire.stream_state import Settlement
 HISTORY_SHARE: Final = 4  # a catch-up pays off if one in this many events of the backlog may be history
 ROWS_PER_EVENT: Final = 16  # reading this many row states costs about as much as delivering one event
 
-_KINDS: Final = (outbound_stream.AHEAD, outbound_stream.STATE_SENT, outbound_stream.CAUGHT_UP)
+_CATCH_UP_FRAMES: Final = (outbound_stream.AHEAD, outbound_stream.STATE_SENT, outbound_stream.CAUGHT_UP)
 
 
 class _Plan:
@@ -74,14 +74,15 @@ class CatchUpPlans(Cache):
 
 def settle(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement) -> None:
     """Store the progress that an ack confirms."""
-    progress = catch_ups.sending(tx, stream.peer) if row.items.kind in _KINDS else None
+    progress = catch_ups.sending(tx, stream.peer) if row.items.kind in _CATCH_UP_FRAMES else None
     if progress is None:
         return
-    refused = progress.refused or bool(ack.rejected or ack.dropped)
-    catch_ups.save_sending(tx, stream.peer, _after(replace(progress, refused=refused), row.items))
+    if ack.rejected or ack.dropped:
+        progress = replace(progress, refused=True)
+    catch_ups.save_sending(tx, stream.peer, _progress_after(progress, row.items))
 
 
-def _after(progress: Sending | None, items: Items) -> Sending | None:
+def _progress_after(progress: Sending | None, items: Items) -> Sending | None:
     """Return the progress once a frame is acknowledged."""
     if progress is None or items.kind == outbound_stream.CAUGHT_UP:
         return None
@@ -108,12 +109,12 @@ class CatchUp:
         self._context = context
         self._tx = tx
         self._stream = stream
-        self._offered = offered  # the peer's scope and features
+        self._peer_filter = offered  # the peer's scope and features
         self._linked = linked or frozenset()  # the sites that the peer is connected to
-        self._at = at
+        self._outbound = at
         plans = context.cache(CatchUpPlans).by_stream
         if stream.key not in plans:
-            plans[stream.key] = self._make_plan(may_begin=all(row.items.kind not in _KINDS for row in staged))
+            plans[stream.key] = self._make_plan(may_begin=all(row.items.kind not in _CATCH_UP_FRAMES for row in staged))
         self._plan = plans[stream.key]
         self._progress = catch_ups.sending(tx, stream.peer) if self._plan.is_active else None
         self._plan.is_active = self._progress is not None
@@ -121,11 +122,11 @@ class CatchUp:
         for row in staged:
             self.note_staged(row.items)
         # A peer with an open request may have dropped events, and its answer relies on the stream to send the rest.
-        self._skips = self._progress is not None and not resend_queue.answers(tx, stream, 1)
+        self._may_skip = self._progress is not None and not resend_queue.answers(tx, stream, 1)
 
     def note_staged(self, items: Items) -> None:
         """Account for a frame that is in flight."""
-        self._progress = _after(self._progress, items)
+        self._progress = _progress_after(self._progress, items)
 
     # --- Beginning
 
@@ -134,43 +135,47 @@ class CatchUp:
         plan = _Plan()
         tx = self._tx
         peer = self._stream.peer
-        before = catch_ups.sending(tx, peer)
-        if FEATURE_STATE not in self._offered.features:
-            if before is not None:
+        progress = catch_ups.sending(tx, peer)
+        if FEATURE_STATE not in self._peer_filter.features:
+            if progress is not None:
                 catch_ups.save_sending(tx, peer, None)
             return plan
-        if may_begin and (before is None or before.state_sent) and self._is_worthwhile(before.last if before else 0):
-            start, omits = self._lower_cursor, not self._offered.history
-            if before is None:
-                before = Sending(start, start, omits=omits)
+        is_sending_state = progress is not None and not progress.state_sent
+        if may_begin and not is_sending_state and self._is_worthwhile(progress.last if progress else 0):
+            start = self._lower_cursor
+            omits = not self._peer_filter.history
+            if progress is None:
+                progress = Sending(start, start, omits=omits)
             else:
                 # The peer fell far behind again during the history, so send it the current rows once more.
-                before = replace(before, sent=0, state_sent=False, omits=omits and before.omits)
-            catch_ups.save_sending(tx, peer, before)
-        plan.is_active = before is not None
+                progress = replace(progress, sent=0, state_sent=False, omits=omits and progress.omits)
+            catch_ups.save_sending(tx, peer, progress)
+        plan.is_active = progress is not None
         return plan
 
     @property
     def _lower_cursor(self) -> int:
-        return min(self._at.cursors)
+        return min(self._outbound.cursors)
 
-    def _is_worthwhile(self, current_to: int) -> bool:
+    def _is_worthwhile(self, state_sent_to: int) -> bool:
         """Return whether the backlog is long, and may hold enough history to justify reading every row's state."""
-        tx, at = self._tx, self._at
-        if self._context.next_position - 1 - max(self._lower_cursor, current_to) <= CATCH_UP_BACKLOG:
+        tx, context = self._tx, self._context
+        backlog_bound = context.next_position - 1 - max(self._lower_cursor, state_sent_to)
+        if backlog_bound <= CATCH_UP_BACKLOG:  # saves the exact count
             return False
-        wants, now_ms = self._offered.scope.contains, self._context.env.wall_ms()
-        backlog, _ = events_open(tx, self._stream, at, wants, now_ms, self._linked)
+        in_scope = self._peer_filter.scope.contains
+        backlog, _ = events_open(tx, self._stream, self._outbound, in_scope, context.env.wall_ms(), self._linked)
         if backlog <= CATCH_UP_BACKLOG:
             return False
         rows = row_states.count(tx)
-        # A file shows the state in one checkout, which locks out its application.
+        # An adopted file gets the whole state in one transaction, which would lock out its application for too long.
         if tx.adopted and min(rows, backlog) > CATCH_UP_ADOPTED_ROWS:
             return False
-        return (event_counts.total(tx) - rows) * HISTORY_SHARE >= backlog and rows <= backlog * ROWS_PER_EVENT
+        history_events = event_counts.total(tx) - rows
+        return history_events * HISTORY_SHARE >= backlog and rows <= backlog * ROWS_PER_EVENT
 
     def _cursor_of(self, author: bytes) -> int:
-        return self._at.cursors.of(own=author == self._context.site)
+        return self._outbound.cursors.of(own=author == self._context.site)
 
     # --- Current state
 
@@ -179,7 +184,7 @@ class CatchUp:
         """Whether current state remains to be staged."""
         return self._progress is not None and not self._progress.state_sent
 
-    def gather(self) -> bool:
+    def scan_state(self) -> bool:
         """Run one step of finding the current state. Return whether it is known."""
         plan, progress = self._plan, self._progress
         assert progress is not None
@@ -202,7 +207,8 @@ class CatchUp:
         for position in set(examined).difference(offer.positions):
             positions.discard(position)  # the stream must not skip it
         plan.left -= len(examined)
-        plan.examined_to = max([plan.examined_to, *examined[-1:]])
+        if examined:
+            plan.examined_to = max(plan.examined_to, examined[-1])
         offer.exhausted = not plan.left
         return offer
 
@@ -210,10 +216,12 @@ class CatchUp:
         """Return whether the peer needs this event from this node, rather than from its author."""
         author = self._context.sites.site_of(self._tx, site_no)
         if author == self._stream.peer or position <= self._cursor_of(author):
-            return False
-        if author not in self._linked or (self._progress is not None and self._progress.omits):
+            return False  # the peer wrote it, or was sent it before
+        omits_history = self._progress is not None and self._progress.omits
+        if author not in self._linked or omits_history:
             return True
-        return table_no in self._tx.adopted or mark_of(author, hlc) is not None  # a file shows the state as a whole
+        # The author could send it, but an adopted file shows our state in one step, so that must have all its events.
+        return table_no in self._tx.adopted or mark_of(author, hlc) is not None
 
     def announce_next_cut(self) -> bool:
         """Sign a cut for one more table whose history is to be left out (profile §21.4). Return False if none is left.
@@ -222,7 +230,9 @@ class CatchUp:
         """
         tx, context = self._tx, self._context
         for entry in context.tables.registered(tx) if self.omits_to else ():
-            is_sent = context.policy.days(entry.table_class) and self._offered.scope.contains(entry.schema, entry.name)
+            is_sent = context.policy.days(entry.table_class) and self._peer_filter.scope.contains(
+                entry.schema, entry.name
+            )
             if is_sent and entry.no is not None and entry.no not in self._plan.cut:
                 self._plan.cut.add(entry.no)
                 authors = announce_cut(context, tx, entry)
@@ -251,7 +261,7 @@ class CatchUp:
     def omits_to(self) -> int:
         """The log position up to which history is left out, or 0. Offers up to it must not outlast the catch-up."""
         progress = self._progress
-        if progress is None or progress.refused or self._offered.history:
+        if progress is None or progress.refused or self._peer_filter.history:
             return 0
         return progress.last if progress.omits else 0
 
@@ -262,19 +272,24 @@ class CatchUp:
 
     def skip(self) -> Callable[[int], bool] | None:
         """Return the test for log positions that the stream may pass, or None if it must send them all."""
-        if not (self._skips and self.sends_history):
+        if not (self._may_skip and self.sends_history):
             return None
         scan, examined_to = self._plan.scan, self._plan.examined_to
         superseded = Superseded(self._context, self._tx, self._stream.peer, self.omits_to)
-        return lambda at: (scan is not None and at <= examined_to and at in scan.positions) or superseded.omit(at)
+
+        def can_skip(position: int) -> bool:
+            went_ahead = scan is not None and position <= examined_to and position in scan.positions
+            return went_ahead or superseded.omit(position)
+
+        return can_skip
 
     def phase(self, items: Items, cursor: int) -> Phase | None:
         """Return the progress to report in a batch, after which the stream is at log position `cursor`."""
         before = self._progress
-        if before is None or not before.last:
+        if before is None or not before.last:  # no catch-up, or its state is still being scanned
             return None
         omits = self.omits_to > 0
-        progress = _after(before, items)
+        progress = _progress_after(before, items)
         if progress is None:
             return Phase(Stage.DONE, 0, 0, before.until, omits)
         if not progress.state_sent:

@@ -2,6 +2,9 @@
 
 A catch-up sends the events of the current rows (the *state*) first, and then their history. Each batch reports its
 *phase*: the stage, and how far that has come.
+
+A *changeset* is the events of one application transaction, which an adopted file shows only once it is complete. The
+whole state counts as one more changeset, named by `state_mark`.
 """
 
 from __future__ import annotations
@@ -40,13 +43,17 @@ def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, 
 def abandon(tx: Tx, peer: bytes) -> None:
     """Expect no further phase from a peer that has lost the feature. Its next watermarks end the catch-up."""
     if (before := catch_ups.receiving(tx, peer)) is not None:
-        catch_ups.save_receiving(tx, peer, replace(before, epoch=b""))
+        catch_ups.save_receiving(tx, peer, replace(before, epoch=b""))  # matches no stream; see `end_if_abandoned`
 
 
 def end_if_abandoned(tx: Tx, stream: Stream) -> None:
     """End a catch-up of another epoch or path, now that the peer has sent its whole backlog on this stream."""
-    before = catch_ups.receiving(tx, stream.peer)
-    if before is not None and (held := inbound.read_inbound(tx, stream)) is not None and held.epoch != before.epoch:
+    catch_up = catch_ups.receiving(tx, stream.peer)
+    if (
+        catch_up is not None
+        and (current := inbound.read_inbound(tx, stream)) is not None
+        and current.epoch != catch_up.epoch
+    ):
         pending_rows.end_changeset(tx, state_mark(stream.peer).changeset)
         _end(tx, stream.peer)
 
@@ -59,15 +66,15 @@ def _end(tx: Tx, peer: bytes) -> None:
 
 
 def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
-    """Let adopted files show the state. The changesets in it lack only superseded events.
-
-    The exception is the newest changeset of another author, which the peer may have had only in part.
-    """
+    """Mark the state and the changesets up to `until` as complete. Any events that they lack are superseded."""
     pending_rows.end_changeset(tx, state_mark(peer).changeset)
-    others = {state_mark(site).changeset for site in catch_ups.all_receiving(tx)}
+    arriving_states = {state_mark(site).changeset for site in catch_ups.all_receiving(tx)}
     for changeset, newest, _ in pending_rows.incomplete_changesets(tx):
         physical, logical, author = split_clock(newest)
         hlc = Hlc(physical, logical)
-        is_newest = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
-        if changeset not in others and hlc <= until and not (is_newest and pending_rows.lacks_end(tx, changeset)):
-            pending_rows.end_changeset(tx, changeset)
+        is_newest_relayed = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
+        if changeset in arriving_states or hlc > until:
+            continue
+        if is_newest_relayed and pending_rows.lacks_end(tx, changeset):
+            continue  # the peer itself may have received only part of it
+        pending_rows.end_changeset(tx, changeset)

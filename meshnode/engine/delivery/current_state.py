@@ -58,7 +58,8 @@ class PositionSet:
         """Yield the positions above this one in ascending order."""
         index = max(position - self.floor, 0) // 8
         while found := _NOT_ZERO.search(self._bits, index):
-            index, first = found.end(), self.floor + found.start() * 8
+            index = found.end()
+            first = self.floor + found.start() * 8  # the position of this byte's lowest bit
             bits = self._bits[found.start()]
             yield from (first + bit for bit in range(8) if bits >> bit & 1 and first + bit > position)
 
@@ -72,7 +73,10 @@ class _Rows:
         self._tables: dict[int, ReplicatedTable | str] = {}
 
     def needs_history(self, table_no: int, state: RowState) -> bool:
-        """Return whether only its history tells if a deleted row was inserted again or just edited (profile §5.10)."""
+        """Return whether a row was written after its delete, but not in every column (profile §5.10).
+
+        Only its history then tells whether it was inserted again or just edited, and what its other values were.
+        """
         if state.tombstone is None or not state.exists:
             return False
         if table_no not in self._tables:
@@ -87,16 +91,17 @@ class StateScan:
     def __init__(self, context: Context, after: int) -> None:
         self.positions = PositionSet(after)
         self.is_complete = False
-        self._begun = context.next_position
-        self._place = (0, b"")  # table number and key of the last row read
+        self._first_new_position = context.next_position
+        self._last_row = (0, b"")  # table number and key of the last row read
 
     def step(self, context: Context, tx: Tx) -> None:
         """Read the next rows. The result is the state as of the transaction that completes the scan."""
         rows = _Rows(context, tx)
-        page = row_states.page_of_all(tx, self._place, GATHER_ROWS)
-        ranks = list(row_heads.between(tx, self._place, page[-1][:2])) if page else []
+        page = row_states.page_of_all(tx, self._last_row, GATHER_ROWS)
+        # The losing sides of conflicts count as current too.
+        ranks = list(row_heads.between(tx, self._last_row, page[-1][:2])) if page else []
         for table_no, key, packed in page:
-            self._place = table_no, key
+            self._last_row = table_no, key
             try:
                 state = row_states.unpack_state(packed)
                 if rows.needs_history(table_no, state):
@@ -108,7 +113,9 @@ class StateScan:
         for position in event_log.positions_of(tx, ranks):
             self.positions.add(position)
         if len(page) < GATHER_ROWS:
-            for position in range(self._begun, context.next_position):  # these may have changed rows already read
+            for position in range(
+                self._first_new_position, context.next_position
+            ):  # these may have changed rows already read
                 self.positions.add(position)
             self.is_complete = True
 
@@ -126,7 +133,7 @@ class Superseded:
         self._last = last
         self._rows = _Rows(context, tx)
         self._winners: dict[tuple[int, bytes], list[Event]] = {}
-        self._noted: set[int] = set()
+        self._thinned_tables: set[int] = set()
 
     def omit(self, position: int) -> bool:
         """Return whether the event can be left out. If so, note that a purge must resend its table."""
@@ -142,8 +149,8 @@ class Superseded:
                 covering.needs(winner.columns)  # called to add the winner to the set
         if covering.needs(event.columns) or event.rank in row_heads.get(self._tx, table_no, event.key_bytes):
             return False
-        if table_no not in self._noted:
-            self._noted.add(table_no)
+        if table_no not in self._thinned_tables:
+            self._thinned_tables.add(table_no)
             gaps.note_sent_covering(self._tx, table_no)
         return True
 
@@ -165,10 +172,10 @@ class Superseded:
         for rank in sorted(state.ranks(), reverse=True):
             for position in event_log.positions_of(self._tx, [rank]):
                 event = event_log.read_row(self._tx, position) if position <= self._last else None
-                if event is not None and event.rank == rank and self._is_final(event):
+                if event is not None and event.rank == rank and self._can_supersede(event):
                     yield event
 
-    def _is_final(self, event: Event) -> bool:
+    def _can_supersede(self, event: Event) -> bool:
         """Return whether the peer was sent this event, and it still counts."""
         is_revoked = self._context.membership.judge(event.site, event.hlc) is not None
         return not (is_revoked or event.site == self._peer)

@@ -67,7 +67,7 @@ class _Outcome(msgspec.Struct):
     wanted: tuple[int, ...] | None = None  # for an offer, the indexes of the events to send
 
 
-class _Work(msgspec.Struct):
+class _ReceiveJob(msgspec.Struct):
     """The state of one receive transaction."""
 
     context: Context
@@ -99,26 +99,25 @@ def receive(
     `checked` holds earlier verification results by frame number; they are redone if the keyring has changed.
     """
 
-    def work(tx: Tx) -> CommitResult | None:
-        return _receive(context, tx, peer, path, adopt, epoch, frames, scope, checked or {}, claims)
+    def commit(tx: Tx) -> CommitResult | None:
+        job = _ReceiveJob(context, tx, stream_of(context, tx, peer, path), scope, checked or {})
+        return _receive(job, adopt, epoch, frames, claims)
 
-    return context.transact(work)
+    return context.transact(commit)
 
 
 def _receive(
-    context: Context,
-    tx: Tx,
-    peer: bytes,
-    path: str,
+    job: _ReceiveJob,
     adopt: AdoptEpoch | None,
     epoch: bytes,
     frames: Sequence[ReceivedFrame],
-    scope: Scope,
-    checked: Mapping[int, Sequence[VerificationResult]],
     claims: Sequence[WatermarkEntry],
 ) -> CommitResult | None:
-    """Commit frames and return their acks. Return None if they do not continue the stored stream."""
-    stream = stream_of(context, tx, peer, path)
+    """Commit frames and return their acks. Return None if they do not continue the stored stream.
+
+    `adopt` is an epoch that the peer has just opened, to be stored first.
+    """
+    context, tx, stream = job.context, job.tx, job.stream
     inbound_state = inbound.read_inbound(tx, stream, acks_from=min((frame.no for frame in frames), default=0))
     if adopt is None and (inbound_state is None or inbound_state.epoch != epoch):
         return None
@@ -134,28 +133,27 @@ def _receive(
     split = _split_repeats(frames, next_no, stored)
     if split is None:
         return None
-    repeats, fresh = split
-    work = _Work(context, tx, stream, scope, checked)
-    for (kind, stage), run in groupby(fresh, key=_kind_of):
+    repeats, new_frames = split
+    for (kind, stage), run in groupby(new_frames, key=_kind_of):
         if kind in (BatchFrame, Live):
-            _commit_batches(work, list(run), stage, author_stream=kind is BatchFrame and stage is not Stage.STATE)
+            _commit_batches(job, list(run), stage, author_stream=kind is BatchFrame and stage is not Stage.STATE)
         else:
             for frame in run:
-                _commit_other(work, frame)
-    claimed = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, scope)
-    for request in work.answered.values():  # after the claims, since the session may have to ask once more
+                _commit_other(job, frame)
+    claimed = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, job.scope)
+    for request in job.answered.values():  # after the claims, since the session may have to ask once more
         note_answered(context, stream, request)
     return CommitResult(
         epoch,
-        next_no + len(fresh),
-        (*repeats, *_store_acks(work, epoch)),
-        added=work.added or claimed,
-        offered=any(outcome.wanted is not None for outcome in work.outcomes),
+        next_no + len(new_frames),
+        (*repeats, *_store_acks(job, epoch)),
+        added=job.added or claimed,
+        offered=any(outcome.wanted is not None for outcome in job.outcomes),
         claimed=claimed,
-        membership_changed=work.membership_changed,
-        answered=tuple(work.answered),
+        membership_changed=job.membership_changed,
+        answered=tuple(job.answered),
         own_ahead=own_ahead_untrusted(context, tx, claims),
-        own_newest=own_newest(context, tx) if work.answered else ZERO,
+        own_newest=own_newest(context, tx) if job.answered else ZERO,
     )
 
 
@@ -170,64 +168,66 @@ def _split_repeats(
 ) -> tuple[list[StoredAck], list[ReceivedFrame]] | None:
     """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch."""
     repeats: list[StoredAck] = []
-    fresh: list[ReceivedFrame] = []
+    new_frames: list[ReceivedFrame] = []
     for frame in frames:
         ack = stored.get(frame.no)
-        if frame.no == next_no + len(fresh):
-            fresh.append(frame)
-        elif frame.no < next_no and not fresh and ack is not None and ack.digest == frame.digest:
+        if frame.no == next_no + len(new_frames):
+            new_frames.append(frame)
+        elif frame.no < next_no and not new_frames and ack is not None and ack.digest == frame.digest:
             repeats.append(ack)
         else:
             return None
-    return repeats, fresh
+    return repeats, new_frames
 
 
-def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], stage: Stage | None, *, author_stream: bool) -> None:
+def _commit_batches(
+    job: _ReceiveJob, frames: Sequence[ReceivedFrame], stage: Stage | None, *, author_stream: bool
+) -> None:
     """Ingest consecutive batches as one, so that a row that several of them touch is written once.
 
     Live events and current state arrive out of order, so, like relayed events, they advance no watermark (profile §6).
     """
-    context = work.context
+    context = job.context
     batches = [frame.content for frame in frames if isinstance(frame.content, BatchFrame | Live)]
     checked: list[VerificationResult] = []
     for frame, batch in zip(frames, batches, strict=True):
-        known = work.checked.get(frame.no)
-        if known is None:
-            known = verify_untrusted(
+        verified = job.checked.get(frame.no)
+        if verified is None:
+            verified = verify_untrusted(
                 batch.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
             )
-        checked.extend(known)
+        checked.extend(verified)
     first = context.next_position
-    judged = commit_events(
+    results = commit_events(
         context,
-        work.tx,
+        job.tx,
         checked,
         author_stream=author_stream,
-        scope=work.scope,
-        peer=work.stream.peer,
-        whole=read_completeness(work.tx, work.stream),
+        scope=job.scope,
+        peer=job.stream.peer,
+        whole=read_completeness(job.tx, job.stream),
         stage=stage,
     )
     if context.next_position > first:  # the peer has these events, so they need not be offered to it
-        context.cache(PeerCaches)[work.stream.key].holds.add(first, context.next_position - 1)
-        relay_positions.record(work.tx, first, stream_of=work.stream.no)
-    judgements = iter(judged)
+        context.cache(PeerCaches)[job.stream.key].positions.add(first, context.next_position - 1)
+        relay_positions.record(job.tx, first, stream_of=job.stream.no)
+    verdicts = iter(results)
     clock: dict[bytes, int] = {}
     for frame, batch in zip(frames, batches, strict=True):
-        work.outcomes.append(_tally(work, frame, judgements, len(batch.events)))
+        job.outcomes.append(_tally(job, frame, verdicts, len(batch.events)))
         for site, counter in batch.clock.items():
             clock[site] = max(clock.get(site, 0), counter)
         if isinstance(batch, BatchFrame) and batch.phase is not None:
-            record_phase_untrusted(context, work.tx, work.stream.peer, batch.epoch, batch.phase)
-    frontier.merge(work.tx, context.site, clock)
+            record_phase_untrusted(context, job.tx, job.stream.peer, batch.epoch, batch.phase)
+    frontier.merge(job.tx, context.site, clock)
 
 
-def _tally(work: _Work, frame: ReceivedFrame, judgements: Iterator[ValidationResult], count: int) -> _Outcome:
+def _tally(job: _ReceiveJob, frame: ReceivedFrame, verdicts: Iterator[ValidationResult], count: int) -> _Outcome:
     """Take the next `count` verdicts, which belong to this frame, and sum them up for its ack."""
     rejected: list[int] = []
     held = dropped = 0
     for index in range(count):
-        verdict = next(judgements).verdict
+        verdict = next(verdicts).verdict
         if verdict is Verdict.REJECTED:
             rejected.append(index)
         elif verdict is Verdict.HELD:
@@ -235,27 +235,27 @@ def _tally(work: _Work, frame: ReceivedFrame, judgements: Iterator[ValidationRes
         elif verdict is Verdict.DROPPED:
             dropped += 1
         if verdict is Verdict.APPLIED or verdict is Verdict.HELD:
-            work.added = True
+            job.added = True
     return _Outcome(frame, tuple(rejected), held, dropped)
 
 
-def _commit_other(work: _Work, frame: ReceivedFrame) -> None:
+def _commit_other(job: _ReceiveJob, frame: ReceivedFrame) -> None:
     """Commit a frame without events: records, the end of an answer, or an offer."""
     if isinstance(frame.content, Records):
-        outcome = add_records(work.context, work.tx, frame.content.records, peer=work.stream.peer)
-        work.added = work.added or bool(outcome.added)
-        work.membership_changed = work.membership_changed or outcome.changed
-        work.outcomes.append(_Outcome(frame, tuple(outcome.rejected), 0, outcome.dropped))
+        outcome = add_records(job.context, job.tx, frame.content.records, peer=job.stream.peer)
+        job.added = job.added or bool(outcome.added)
+        job.membership_changed = job.membership_changed or outcome.changed
+        job.outcomes.append(_Outcome(frame, tuple(outcome.rejected), 0, outcome.dropped))
     elif isinstance(frame.content, Answered):
-        for request in inbound.remove_request(work.tx, work.stream, frame.content.id):
-            work.answered[frame.content.id] = request
-        work.outcomes.append(_Outcome(frame))
+        for request in inbound.remove_request(job.tx, job.stream, frame.content.id):
+            job.answered[frame.content.id] = request
+        job.outcomes.append(_Outcome(frame))
     elif isinstance(frame.content, Offer):
-        indexes = wanted_indexes(work.context, work.tx, work.stream, frame.content)
-        work.outcomes.append(_Outcome(frame, wanted=indexes))
+        indexes = wanted_indexes(job.context, job.tx, job.stream, frame.content)
+        job.outcomes.append(_Outcome(frame, wanted=indexes))
 
 
-def _store_acks(work: _Work, epoch: bytes) -> list[StoredAck]:
+def _store_acks(job: _ReceiveJob, epoch: bytes) -> list[StoredAck]:
     """Store and return the acks. They carry the HLC as of the end of this transaction."""
     acks = [
         StoredAck(
@@ -266,7 +266,7 @@ def _store_acks(work: _Work, epoch: bytes) -> list[StoredAck]:
                     epoch=epoch,
                     no=outcome.frame.no,
                     digest=outcome.frame.digest,
-                    hlc=work.context.clock,
+                    hlc=job.context.clock,
                     rejected=outcome.rejected,
                     held=outcome.held,
                     dropped=outcome.dropped,
@@ -274,10 +274,10 @@ def _store_acks(work: _Work, epoch: bytes) -> list[StoredAck]:
                 )
             ),
         )
-        for outcome in work.outcomes
+        for outcome in job.outcomes
     ]
     if acks:
-        inbound.record(work.tx, work.stream, acks)
+        inbound.record(job.tx, job.stream, acks)
     return acks
 
 
@@ -287,14 +287,14 @@ def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tu
     An event is declined only if it is in the log, or was dropped because its row is forgotten. An offer from another
     peer is no reason to decline, because that peer may never deliver.
     """
-    known = context.cache(PeerCaches)[stream.key]
+    peer_cache = context.cache(PeerCaches)[stream.key]
     indexes: list[int] = []
     for index, (site, hlc, short_id) in enumerate(unpack(offer.events)):
         site_no = context.sites.find(tx, site)
         position = None if site_no is None else event_log.position_of(tx, site_no, hlc, short_id)
         if position is not None:
-            known.holds_at(position)
+            peer_cache.add_position(position)
         elif not held.has_receipt(tx, short_id):
-            known.offered(short_id)
+            peer_cache.add_id(short_id)
             indexes.append(index)
     return tuple(indexes)

@@ -35,7 +35,7 @@ def record_duplicate_identity(context: Context) -> None:
 def resume(context: Context, incarnation: bytes) -> int:
     """Start a new incarnation and request this site's events from every peer. Return the number of peers."""
     with context.transaction() as tx:
-        _begin(context, tx, incarnation)
+        _store_incarnation(context, tx, incarnation)
         meta.write(tx, RESUMED, 1)
         relay_positions.record(tx, 1, stream_of=None)  # a peer may have been restored too, and lack its own events
         peers = {
@@ -54,21 +54,22 @@ def switch_site(context: Context, key: SiteKey, inviter: bytes, records: Sequenc
     The old site's streams, requests, invites and watermarks are discarded.
     """
     with context.transaction() as tx:
-        before, context.site = context.site, key.site  # so that retiring the old site does not retire this one
+        old_site = context.site
+        context.site = key.site  # so that retiring the old site does not retire this one
         add_records(context, tx, records, peer=inviter)
         if not context.membership.is_peer(key.site, key.public_key):
             raise PairingError("the inviter's records do not make this device a member: ask for another invite")
-        number = context.sites.number(tx, before)
+        number = context.sites.number(tx, old_site)
         watermarks.forget_site(tx, number)
         outbound_stream.forget_all(tx)
         tx.execute("DELETE FROM meshnode_invites")
         meta.write(tx, meta.SITE, key.site)
-        _begin(context, tx, incarnation)
+        _store_incarnation(context, tx, incarnation)
         meta.remove(tx, RESUMED)
-        notices.end(tx, OWN_RETIREMENT, before)
+        notices.end(tx, OWN_RETIREMENT, old_site)
 
 
-def _begin(context: Context, tx: Tx, incarnation: bytes) -> None:
+def _store_incarnation(context: Context, tx: Tx, incarnation: bytes) -> None:
     meta.write(tx, meta.INCARNATION, incarnation)
     meta.remove(tx, DUPLICATE_IDENTITY)
     context.incarnation = incarnation

@@ -42,42 +42,42 @@ class OfferPlanner:
     ) -> None:
         self.cursor = cursor
         self.scanned = False  # whether `scan` has reached the end of the log
-        self.passed_held = False  # whether the cursor passed an event that the peer may already have
+        self.passed_known_event = False  # whether the cursor passed an event that the peer may already have
         self._context = context
         self._tx = tx
         self._stream = stream
-        self._known = context.cache(PeerCaches)[stream.key]
-        self._known.holds.forget_up_to(cursor)
-        if cursor < self._known.cursor:  # the last advance was not stored, because frames were in flight
-            self._known.rescan(cursor)
-        self._known.cursor = cursor
+        self._cache = context.cache(PeerCaches)[stream.key]
+        self._cache.positions.forget_up_to(cursor)
+        if cursor < self._cache.cursor:  # the last advance was not stored, because frames were in flight
+            self._cache.rescan(cursor)
+        self._cache.cursor = cursor
         self._allowed = allowed
         self._linked = linked  # the sites that the peer is connected to; None if unknown
         self._due_to = min(due_to, context.next_position - 1)  # delays have ended up to this position
         own_no = context.sites.number(tx, context.site)
-        # The authors whose events are not offered.
-        self._excluded = (own_no, own_no if cursor < relay_positions.up_to(tx, stream.no) else stream.no)
+        peer_may_lack_its_own = cursor < relay_positions.up_to(tx, stream.no)
+        self._excluded_authors = (own_no, own_no if peer_may_lack_its_own else stream.no)  # queries take a pair
 
     @property
-    def waiting(self) -> frozenset[bytes]:
+    def delayed_authors(self) -> frozenset[bytes]:
         """The authors of events that wait to be offered."""
-        return frozenset(self._context.sites.site_of(self._tx, number) for number in self._known.waiting)
+        return frozenset(self._context.sites.site_of(self._tx, number) for number in self._cache.delayed_authors)
 
     @property
-    def more(self) -> bool:
+    def has_due_events(self) -> bool:
         """Whether anything is left to be offered now."""
-        return self.cursor < max(self._due_to, self._known.urgent_to)
+        return self.cursor < max(self._due_to, self._cache.urgent_to)
 
     def scan(self) -> bool:
         """Classify new log rows as urgent or delayed. Return False if the scan needs another transaction.
 
         The cursor skips rows that need no offer, up to the first one that does.
         """
-        known = self._known
-        changed = known.filter != self._allowed.text or not _covers(self._linked, known.linked)
-        if known.scanned_to < self.cursor or changed:
-            known.rescan(self.cursor)
-        known.linked, known.filter = self._linked, self._allowed.text
+        cache = self._cache
+        changed = cache.filter != self._allowed.text or not _delays_still_apply(self._linked, cache.linked)
+        if cache.scanned_to < self.cursor or changed:
+            cache.rescan(self.cursor)
+        cache.linked, cache.filter = self._linked, self._allowed.text
         count = self._skip_page()
         if count is None:
             count = self._scan_page()
@@ -86,53 +86,55 @@ class OfferPlanner:
 
     def _skip_page(self) -> int | None:
         """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
-        known = self._known
-        found = offers.none_after(self._tx, known.scanned_to, self._excluded)
+        cache = self._cache
+        found = offers.none_after(self._tx, cache.scanned_to, self._excluded_authors)
         if found is None or not found.whole:
             return None
-        if found.rows and known.scanned_to == self.cursor:
-            self.cursor = known.cursor = found.last
-        known.scanned_to = found.last
+        if found.rows and cache.scanned_to == self.cursor:  # no earlier event awaits an offer
+            self.cursor = cache.cursor = found.last
+        cache.scanned_to = found.last
         return found.rows
 
     def _scan_page(self) -> int:
         """Sort a page of the log into delayed and urgent events. Return the number of rows read."""
-        known, linked = self._known, self._linked_numbers()
+        cache, linked = self._cache, self._linked_numbers()
         count = 0
-        for position, site_no in offers.authors_after(self._tx, known.scanned_to, self._excluded, self._allowed):
+        for position, site_no in offers.authors_after(
+            self._tx, cache.scanned_to, self._excluded_authors, self._allowed
+        ):
             count += 1
-            held = site_no is not None and position in known.holds
-            if held or site_no is None:  # needs no offer
-                if known.scanned_to == self.cursor:
-                    self._pass(position, held=held)
-            elif self._waits(position, site_no, linked):
-                known.waiting.add(site_no)
+            peer_has_it = site_no is not None and position in cache.positions
+            if peer_has_it or site_no is None:  # None: the event is excluded or filtered out
+                if cache.scanned_to == self.cursor:  # no earlier event awaits an offer
+                    self._move_cursor(position, peer_has_it=peer_has_it)
+            elif self._should_delay(position, site_no, linked):
+                cache.delayed_authors.add(site_no)
             else:
-                known.urgent_to = position
-            known.scanned_to = position
+                cache.urgent_to = position
+            cache.scanned_to = position
         return count
 
-    def _pass(self, position: int, *, held: bool) -> None:
+    def _move_cursor(self, position: int, *, peer_has_it: bool) -> None:
         """Move the cursor to a position. Raises CorruptStateError if one before it is missing without a record."""
         offers.skip_removed(self._tx, self.cursor + 1, position - 1)
-        self.cursor = self._known.cursor = position
-        self.passed_held = self.passed_held or held
+        self.cursor = self._cache.cursor = position
+        self.passed_known_event = self.passed_known_event or peer_has_it
 
     def take(self, skip: Callable[[int], bool] | None = None) -> tuple[Sequence[int], Sequence[OfferedEvent]]:
         """Advance the cursor and return the next offer's positions and events, in matching order. May be empty.
 
         Each call reads a bounded part of the log. `skip` selects positions that a catch-up has made needless.
         """
-        due_to = max(self._due_to, self._known.urgent_to)
+        due_to = max(self._due_to, self._cache.urgent_to)
         found: list[_Found] = []
         passed_bytes = 0
-        upcoming = offers.foreign_after(self._tx, self.cursor, due_to, self._excluded, self._allowed)
+        upcoming = offers.foreign_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
         for examined, (position, event) in enumerate(upcoming, 1):
-            self._pass(position, held=event is not None)
-            if event is not None and position not in self._known.holds and not (skip and skip(position)):
+            self._move_cursor(position, peer_has_it=event is not None)
+            if event is not None and position not in self._cache.positions and not (skip and skip(position)):
                 passed_bytes += len(event.data)
                 short_id = blake3_256(event.data)[:OFFERED_ID_BYTES]
-                if not self._known.has(short_id):
+                if not self._cache.has_id(short_id):
                     site = self._context.sites.site_of(self._tx, event.site_no)
                     found.append(_Found(OfferedEvent(site, event.hlc, short_id), position))
             if (
@@ -143,16 +145,19 @@ class OfferPlanner:
                 break
         else:
             # Nothing is left up to `due_to`, so the cursor can pass any removed positions too.
-            if next(offers.foreign_after(self._tx, self.cursor, due_to, self._excluded, self._allowed), None) is None:
+            if (
+                next(offers.foreign_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed), None)
+                is None
+            ):
                 offers.skip_removed(self._tx, self.cursor + 1, due_to)
-                self.cursor = self._known.cursor = max(self.cursor, due_to)
-        if not self.more:
-            self._known.rescan(self.cursor)
+                self.cursor = self._cache.cursor = max(self.cursor, due_to)
+        if not self.has_due_events:  # find out which authors' events are still delayed
+            self._cache.rescan(self.cursor)
             self.scanned = False
         found.sort()
-        return [each.position for each in found], [each.named for each in found]
+        return [each.position for each in found], [each.offered for each in found]
 
-    def _waits(self, position: int, site_no: int, linked: frozenset[int] | None) -> bool:
+    def _should_delay(self, position: int, site_no: int, linked: frozenset[int] | None) -> bool:
         """Return whether to delay an offer, because the peer probably gets the event from a site in `linked`."""
         if linked is None or site_no in linked:
             return True
@@ -161,7 +166,7 @@ class OfferPlanner:
     def _comes_from_others(self, position: int, linked: frozenset[int]) -> bool:
         """Return whether a site connected to the peer is known to have the event, and so will offer it."""
         path = self._stream.path
-        return any(position in self._context.cache(PeerCaches)[(number, path)].holds for number in linked)
+        return any(position in self._context.cache(PeerCaches)[(number, path)].positions for number in linked)
 
     def _linked_numbers(self) -> frozenset[int] | None:
         if self._linked is None:
@@ -171,10 +176,10 @@ class OfferPlanner:
 
 
 class _Found(NamedTuple):
-    named: OfferedEvent
+    offered: OfferedEvent
     position: int
 
 
-def _covers(now: frozenset[bytes] | None, then: frozenset[bytes] | None) -> bool:
-    """Return whether all previously delayed events stay delayed. None counts as connected to every site."""
+def _delays_still_apply(now: frozenset[bytes] | None, then: frozenset[bytes] | None) -> bool:
+    """Return whether the peer still has all the connections that it had `then`. None stands for every site."""
     return now is None or (then is not None and then <= now)

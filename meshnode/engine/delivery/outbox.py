@@ -84,49 +84,45 @@ def advance(
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        if (found := _settled(context, tx, stream, epoch, settled)) is None:
+        before = outbound_stream.read_outbound(tx, stream)
+        if before is None or before.epoch != epoch:
             return None
-        before, outbound, known = found
-        if retry:
+        staged = outbound_stream.read_staged(tx, stream, before)
+        outbound = _settle(context, tx, stream, before, staged, settled)
+        if outbound is None:
+            return None
+        in_flight = [each for each in staged if each.no > outbound.settled_no]
+        if retry:  # the events that the peer rejected become due again
             resend_queue.start_cycle(tx, stream, outbound.cursor)
-        frames = outbound_stream.read_frames(tx, stream, [each for each in known if each.no > known_no])
-        if known and offered.offers != outbound.offers:
+        frames = outbound_stream.read_frames(tx, stream, [each for each in in_flight if each.no > known_no])
+        if not in_flight:
+            outbound = _with_offer_mode(outbound, offers=offered.offers)
+        elif offered.offers != outbound.offers:
             room = live_room = 0  # frames staged in the other offer mode must settle first
-        outbound = outbound if known else _in_mode(outbound, offers=offered.offers)
-        staging = FrameStager(
-            context, tx, stream, outbound, known, offered, batch=batch, linked=linked, offer_to=offer_to
+        stager = FrameStager(
+            context, tx, stream, outbound, in_flight, offered, batch=batch, linked=linked, offer_to=offer_to
         )
         live_cursor = LiveCursor(live_after, live_room)
-        more, fault = _stage_frames(context, tx, stream, staging, frames, room, live_cursor)
-        if not known and not staging.frames and fault is None:
-            outbound = staging.passed(outbound)
-        if _is_worth_writing(before, outbound, at_once=more or staging.passed_held):
+        more, fault = _stage_frames(context, tx, stream, stager, frames, room, live_cursor)
+        if not in_flight and not stager.frames and fault is None:
+            outbound = stager.with_cursors(outbound)
+        if _is_worth_writing(before, outbound, at_once=more or stager.passed_known_event):
             outbound_stream.write_outbound(tx, stream, outbound)
-        waits, seen_to = staging.waiting, staging.seen_to  # before other jobs join this transaction
-        claims = claimable(context, tx, offered, waits) if watermarks and staging.may_report and fault is None else None
+        delayed, seen_to = stager.delayed_authors, stager.seen_to  # before other jobs join this transaction
+        claims = (
+            claimable(context, tx, offered, delayed) if watermarks and stager.may_report and fault is None else None
+        )
     if fault is not None:
         raise fault
-    all_frames = (*frames, *staging.frames)
-    return AdvanceResult(outbound.settled_no, all_frames, more, claims, live_cursor.after, seen_to, bool(waits))
-
-
-def _settled(
-    context: Context, tx: Tx, stream: Stream, epoch: bytes, settled: Sequence[Settlement]
-) -> tuple[Outbound, Outbound, list[StagedRow]] | None:
-    """Settle acks. Return the state before and after and the frames in flight, or None if the stream has moved on."""
-    before = outbound_stream.read_outbound(tx, stream)
-    if before is None or before.epoch != epoch:
-        return None
-    staged = outbound_stream.read_staged(tx, stream, before)
-    outbound = _settle(context, tx, stream, before, staged, settled)
-    return None if outbound is None else (before, outbound, [each for each in staged if each.no > outbound.settled_no])
+    all_frames = (*frames, *stager.frames)
+    return AdvanceResult(outbound.settled_no, all_frames, more, claims, live_cursor.after, seen_to, bool(delayed))
 
 
 def _stage_frames(
     context: Context,
     tx: Tx,
     stream: Stream,
-    staging: FrameStager,
+    stager: FrameStager,
     already_staged: Sequence[StagedFrame],
     room: int,
     live_cursor: LiveCursor,
@@ -140,7 +136,7 @@ def _stage_frames(
     live_cursor.room = max(live_cursor.room - live, 0)
     try:
         with tx.savepoint("meshnode_staging"):
-            return staging.fill(max(room - backlog, 0), live_cursor), None
+            return stager.fill(max(room - backlog, 0), live_cursor), None
     except CorruptStateError as error:
         # These caches may describe frames that were just rolled back.
         context.cache(Coverages).discard(tx)
@@ -205,7 +201,7 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         wanted = BackfillSelector(*names, request.site or b"", covering=bool(request.covering), own=True)
         others = last if offers else passed.others
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=others, last=last)
-        if request.site is None:
+        if request.site is None:  # it asks for tables, rather than for one author's events
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
         else:
             resend_schema_records(tx, stream, request.site)
@@ -229,15 +225,15 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
     if at == GENESIS:
         restart_answers(context, tx, stream, before)
     # The peer may have received the discarded frames, and conflict detection must allow for that.
-    sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_live_positions(staged), 0)
+    sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_positions_sent_ahead(staged), 0)
     if staged or at == GENESIS:
         ack_history.start_epoch(tx, stream, sent_to, forget=at == GENESIS)
     outbound_stream.remove_staged(tx, stream)
     outbound_stream.remember_epoch(tx, stream, before.epoch, staged[-1].no if staged else before.settled_no)
-    return _start(outbound, before, at, context.env.wall_ms(), staged)
+    return _with_starting_point(outbound, before, at, context.env.wall_ms(), staged)
 
 
-def _live_positions(staged: Sequence[StagedRow]) -> list[int]:
+def _positions_sent_ahead(staged: Sequence[StagedRow]) -> list[int]:
     """Return the last log position of each frame that is ahead of the cursor."""
     return [
         each.items.positions[-1]
@@ -271,7 +267,7 @@ def _settle(
         resend_queue.add(tx, stream, resend_queue.kind_of(row.items), _log_positions(row, ack.rejected), waiting=True)
         resend_queue.add(tx, stream, resend_queue.EVENT, _log_positions(row, ack.wanted), waiting=False)
         if row.items.kind == outbound_stream.EVENTS_RESENT:
-            _note_taken(context.cache(PeerCaches)[stream.key], row, ack)
+            _remember_delivered(context.cache(PeerCaches)[stream.key], row, ack)
     if not matched:
         return outbound
     acked = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
@@ -287,17 +283,17 @@ def _log_positions(row: StagedRow, indexes: Sequence[int]) -> list[int]:
     return [row.items.positions[index] for index in indexes if index < len(row.items.positions)]
 
 
-def _note_taken(known: PeerCache, row: StagedRow, ack: Settlement) -> None:
+def _remember_delivered(peer_cache: PeerCache, row: StagedRow, ack: Settlement) -> None:
     """Remember events delivered ahead of the offer cursor, so that they are not offered later."""
     if row.offer_cursor_after is None:
         return
     rejected = set(ack.rejected)
     for index, position in enumerate(row.items.positions):
         if index not in rejected and position > row.offer_cursor_after:
-            known.holds_at(position)
+            peer_cache.add_position(position)
 
 
-def _in_mode(outbound: Outbound, *, offers: bool) -> Outbound:
+def _with_offer_mode(outbound: Outbound, *, offers: bool) -> Outbound:
     """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor."""
     if offers == outbound.offers:
         return outbound
@@ -309,13 +305,18 @@ def _is_worth_writing(before: Outbound, after: Outbound, *, at_once: bool) -> bo
 
     `at_once` stores any change, because the next job resumes from it or `wait` must see it.
     """
-    if before == after or at_once or before.offer_cursor is None or after.offer_cursor is None:
-        return before != after
-    passed = max(after.cursor - before.cursor, after.offer_cursor - before.offer_cursor)
-    return passed >= PASSED_ROWS or replace(before, cursor=after.cursor, offer_cursor=after.offer_cursor) != after
+    if before == after:
+        return False
+    if at_once or before.offer_cursor is None or after.offer_cursor is None:
+        return True
+    skipped = max(after.cursor - before.cursor, after.offer_cursor - before.offer_cursor)
+    only_cursors_moved = replace(before, cursor=after.cursor, offer_cursor=after.offer_cursor) == after
+    return skipped >= PASSED_ROWS or not only_cursors_moved
 
 
-def _start(outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: Sequence[StagedRow]) -> Outbound:
+def _with_starting_point(
+    outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: Sequence[StagedRow]
+) -> Outbound:
     """Set a new epoch's starting point. `rewound_ms` rate-limits replays from genesis.
 
     An epoch that starts at the settled cursor lists the epochs it replaces, so a peer can resume from any of them.
@@ -331,8 +332,8 @@ def _start(outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: S
             replaces=(*before.replaces, *resume_points)[-REPLACED_KEPT:],
             offer_cursor=before.offer_cursor,
         )
-    passed = before.cursor or before.record_cursor or before.settled_no
-    return replace(outbound, rewound_ms=now_ms if passed else before.rewound_ms)
+    had_progress = before.cursor or before.record_cursor or before.settled_no
+    return replace(outbound, rewound_ms=now_ms if had_progress else before.rewound_ms)
 
 
 def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection[bytes]) -> tuple[WatermarkEntry, ...]:
@@ -350,13 +351,13 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     may_lack_own = any(request is None or request.site == context.site for request in requests)
 
     def is_complete(each: Watermark) -> bool:
-        """Return whether this node can vouch that it has sent all of a group up to its watermark."""
+        """Return whether this node has sent all of an author's events in a table, up to the watermark."""
         entry = context.tables.entry(tx, each.schema, each.table)
-        whole = context.policy.days(entry.table_class) == inf
-        taken = (
-            not may_lack_own if each.site == context.site else context.policy.scope.contains(each.schema, each.table)
-        )
-        return whole and taken
+        if context.policy.days(entry.table_class) != inf:
+            return False  # the policy withholds some or all of the table's history
+        if each.site == context.site:
+            return not may_lack_own
+        return context.policy.scope.contains(each.schema, each.table)
 
     return tuple(
         WatermarkEntry(each.site, each.schema, each.table, each.hlc.physical, each.hlc.logical)

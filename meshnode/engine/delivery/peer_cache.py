@@ -23,7 +23,7 @@ class Positions:
         self._ranges: list[tuple[int, int]] = []
 
     def add(self, first: int, last: int) -> None:
-        """Add the positions from `first` to `last`, inclusive."""
+        """Add the positions from `first` to `last`, inclusive, joining the ranges that they overlap or touch."""
         start = bisect_left(self._ranges, (first, first))
         if start and self._ranges[start - 1][1] >= first - 1:
             start -= 1
@@ -50,39 +50,49 @@ class Positions:
 class PeerCache:
     """The events that one peer is known to have, and the progress of the offer scan for it."""
 
-    __slots__ = ("_ids", "_sent_frontier", "cursor", "filter", "holds", "linked", "scanned_to", "urgent_to", "waiting")
+    __slots__ = (
+        "_ids",
+        "_sent_frontier",
+        "cursor",
+        "delayed_authors",
+        "filter",
+        "linked",
+        "positions",
+        "scanned_to",
+        "urgent_to",
+    )
 
     def __init__(self) -> None:
-        self.holds = Positions()  # events that the peer sent, offered or acknowledged
+        self.positions = Positions()  # events that the peer sent, offered or acknowledged
         self._ids: dict[bytes, None] = {}  # short IDs of events that it offered and this node lacked, oldest first
         self._sent_frontier: dict[bytes, int] = {}  # the vector clock counters last sent, by site (profile §8.10)
         # `OfferPlanner` scans the log for events to offer. It delays those that the peer will probably get elsewhere.
         self.cursor = 0  # events up to this position were offered, or need no offer
         self.scanned_to = 0  # events up to this position are classified as urgent or delayed; -1 forces a rescan
         self.urgent_to = 0  # position of the last event to offer without delay
-        self.waiting: set[int] = set()  # site numbers of the authors of delayed events
+        self.delayed_authors: set[int] = set()  # site numbers of the authors of delayed events
         self.linked: frozenset[bytes] | None = None  # the peer's connections at the time of the scan
         self.filter = ""  # the table filter at the time of the scan; a change forces a rescan
 
-    def holds_at(self, position: int) -> None:
+    def add_position(self, position: int) -> None:
         """Record that the peer has this event, and force a rescan in case its offer was delayed."""
-        self.holds.add(position, position)
+        self.positions.add(position, position)
         self.scanned_to = -1
 
-    def offered(self, short_id: bytes) -> None:
+    def add_id(self, short_id: bytes) -> None:
         """Record that the peer has an event that this node lacks."""
         self._ids[short_id] = None
         if len(self._ids) > KNOWN_IDS:
             del self._ids[next(iter(self._ids))]
 
-    def has(self, short_id: bytes) -> bool:
+    def has_id(self, short_id: bytes) -> bool:
         """Return whether the peer offered this event before it arrived here."""
         return short_id in self._ids
 
     def rescan(self, cursor: int) -> None:
         """Restart the offer scan at `cursor`."""
         self.scanned_to = cursor
-        self.waiting.clear()
+        self.delayed_authors.clear()
 
     def frontier_delta(self, clock: Mapping[bytes, int], own: bytes, connected: Collection[bytes]) -> dict[bytes, int]:
         """Return the frontier counters to send: ours, and increased ones of sites not connected to the peer."""

@@ -91,17 +91,19 @@ def _take_effect(
             cancel_table_request(tx, entry.schema, entry.name)  # a request would reveal the table's name
     if narrower:
         _discard_staged(context, tx, linked)
-    offered = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
-    for entry in offered:  # new events may overtake the covering set, which would announce the cut too late
+    resent = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
+    for entry in resent:  # the resend omits superseded events; say so now, before new events can overtake it
         if entry.no is not None:
             announce_cut(context, tx, entry)
-    takes = context.policy.takes
-    tables = [(each.schema, each.name) for each in wider if takes(each.schema, each.name, each.table_class)]
+    accepts = context.policy.takes
+    to_request = [(each.schema, each.name) for each in wider if accepts(each.schema, each.name, each.table_class)]
     classes = policies.classes(tx)
-    tables += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
-    asked = request_tables_again(context, tx, list(dict.fromkeys(tables)), covering=True)
+    to_request += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
+    peers_asked = request_tables_again(context, tx, list(dict.fromkeys(to_request)), covering=True)
     return PolicyChange(
-        bool(narrower), bool(offered) or asked > 0, before.scope.patterns != context.policy.scope.patterns
+        narrowed=bool(narrower),
+        widened=bool(resent) or peers_asked > 0,
+        scope=before.scope.patterns != context.policy.scope.patterns,
     )
 
 

@@ -1,28 +1,32 @@
-"""Adopt a relay's watermarks once all its earlier frames are committed (SSP/1 §14.2, profile §6).
+"""Store a peer's watermarks, and adopt them once all its earlier frames are committed (SSP/1 §14.2, profile §6).
 
 A *watermark* says that none of one author's events in one table (a *group*) is missing up to a clock. `claims` are
 those that the peer reports.
 
-The check fails closed: a watermark that may cover events missing here is ignored. The peer reports it again later.
+Adoption fails closed: a watermark that may cover events missing here is ignored. The peer reports it again later.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
 
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery import catch_up_receiver
+from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
+from meshnode.store.delivery import peer_watermarks
 from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.delivery.peer_watermarks import PeerWatermarkRow
 from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import deleted_values
 from meshnode.wire.frames import Request, WatermarkEntry
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
 class _OwnHistorySources(Cache):
@@ -50,21 +54,25 @@ def apply_relay_watermarks_untrusted(
     until `note_answered`.
     """
     completeness = read_completeness(tx, stream)
-    if completeness.epoch:
+    if completeness.has_whole_epoch:
         catch_up_receiver.end_if_abandoned(tx, stream)
     groups = []
     advanced = False
-    returns_own = stream.peer in context.cache(_OwnHistorySources).peers
+    peer_returned_our_events = stream.peer in context.cache(_OwnHistorySources).peers
     for claim in claims:
-        if not completeness.is_complete_for(*claim[:3]) or (claim.site == context.site and not returns_own):
+        if claim.site == context.site and not peer_returned_our_events:
+            continue
+        if not completeness.is_complete_for(claim.site, claim.schema, claim.table):
             continue
         group = _group(context, tx, claim, scope)
+        if group is None:
+            continue
         hlc = Hlc(claim.physical, claim.logical)
-        if group is not None and claim.site == stream.peer:
+        if claim.site == stream.peer:
             deleted_values.note_sent_by_deleter(
                 tx, context.tables.entry(tx, claim.schema, claim.table), claim.site, hlc
             )
-        if group is not None and hlc > group.reached and not context.membership.is_void(claim.site, hlc):
+        if hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
             group.reach(hlc)
             group.advance(held=watermarks.is_stalled(tx, group))
@@ -107,3 +115,30 @@ def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Gro
     if group is None and entry.registered:
         return Group(site_no, entry.no, changed=True)
     return group
+
+
+def save_peer_watermarks_untrusted(
+    context: Context, tx: Tx, peer: bytes, reported: Mapping[GroupName, PeerWatermark], *, anew: bool
+) -> None:
+    """Store a peer's advanced watermarks. With `anew`, first discard those from earlier connections (profile §12).
+
+    Only members' groups are kept. Groups of unregistered tables are limited per peer and author, so a peer that invents
+    groups can neither fill the disk nor use up another peer's quota.
+    """
+    peer_no = context.sites.number(tx, peer)
+    if anew:
+        peer_watermarks.clear(tx, peer_no)
+    unknown: dict[int, int] = {}  # groups of unknown tables so far, by author
+    kept = []
+    for (site, schema, table), watermark in reported.items():
+        if context.membership.key_of(site) is None:
+            continue
+        site_no = context.sites.number(tx, site)
+        is_registered = context.tables.entry(tx, schema, table).registered
+        if not is_registered and not peer_watermarks.has(tx, peer_no, site_no, (schema, table)):
+            count = unknown[site_no] if site_no in unknown else peer_watermarks.unknown_groups(tx, peer_no, site_no)
+            if count >= UNKNOWN_GROUPS_PER_SITE:
+                continue
+            unknown[site_no] = count + 1
+        kept.append(PeerWatermarkRow(site_no, schema, table, watermark))
+    peer_watermarks.save(tx, peer_no, kept)

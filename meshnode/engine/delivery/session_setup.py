@@ -59,7 +59,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         state: LinkState | None = None
         try:
             request_if_resumed(context, tx, stream.no, met=inbound.has_stream(tx, stream))
-            state = _read(context, tx, stream, link)
+            state = _read_link_state(context, tx, stream, link)
         except CorruptStateError as error:
             fault = error
             context.record_notice(tx, "unreadable-state", peer, str(error))
@@ -73,7 +73,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
 
 
 def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> None:
-    """Store an accepted hello. Call this before staging frames for its connection."""
+    """Store an accepted hello, and adjust to the peer's features and clock. Call this before staging frames for it."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
     has_blobs = FEATURE_BLOBS in hello.features
@@ -82,7 +82,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
         notices.end(tx, "blob-unsupported", hello.site)
     if FEATURE_ANCESTRY not in hello.features:
         note_old_hello(context, tx, hello.site)
-    if FEATURE_SCHEMA not in hello.features:
+    if FEATURE_SCHEMA not in hello.features:  # such a peer cannot tell us which history it has removed
         gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)
         history_gaps.record(tx, None, gap)
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
@@ -124,7 +124,8 @@ def request_own_history(context: Context, peer: bytes, path: str, *, everything:
         return inbound.requests(tx, stream)
 
 
-def _read(context: Context, tx: Tx, stream: Stream, link: int) -> LinkState:
+def _read_link_state(context: Context, tx: Tx, stream: Stream, link: int) -> LinkState:
+    """Read both streams and the contents of our hello. An unreadable outbound stream is reported, not raised."""
     outbound: OutboundStream | None = None
     outbound_fault: str | None = None
     past: dict[bytes, int] = {}
@@ -171,5 +172,5 @@ def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes
         if (claimed.schema, claimed.table) not in names:
             newest[claimed.site] = max(newest.get(claimed.site, ZERO), claimed.hlc)
     ours = (context.site, peer)
-    first = sorted(newest.items(), key=lambda item: (item[0] not in ours, [-part for part in item[1]]))
-    return tuple(first[:MAX_HLC_SITES])
+    by_priority = sorted(newest, key=lambda site: (site in ours, newest[site]), reverse=True)
+    return tuple((site, newest[site]) for site in by_priority[:MAX_HLC_SITES])

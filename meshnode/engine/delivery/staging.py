@@ -19,7 +19,7 @@ Live events are this node's newest (profile §18). They are sent again in log or
 The stream cursor thus stays a single number, and no live state needs to be stored.
 
 Staging runs on the writer thread, so every scan is bounded, even if the peer's filter lets nothing through. The
-`_pending` and `_left` flags mark a scan that has to continue in another transaction. Until then the stream is not
+`_pending` flags mark a scan that has to continue in another transaction. Until then the stream is not
 `caught_up` and reports no watermarks, which would claim events that are not staged yet.
 """
 
@@ -88,7 +88,10 @@ def _no_events() -> BatchContent:
 
 
 class FrameStager:
-    """Stages one stream's frames within one transaction."""
+    """Stages one stream's frames within one transaction.
+
+    Each source has a *step*: a method that stages at most one frame, and returns whether to call it again.
+    """
 
     def __init__(
         self,
@@ -114,14 +117,14 @@ class FrameStager:
         self._epoch = outbound.epoch
         self._no = outbound.settled_no  # number of the latest frame
         self._batch = batch
-        self._in_order = 0  # frames among `frames` that are not live
+        self._ordered_frames = 0  # frames among `frames` that are not live
         self._log_scan_pending = False  # the scan limit was hit on filtered rows; continue in the next transaction
         self._offer_scan_pending = False  # the offer scan is unfinished; continue in the next transaction
-        self._offer_carried = outbound.offer_cursor  # the offer cursor stored with the latest frame
+        self._stored_offer_cursor = outbound.offer_cursor  # the offer cursor stored with the latest frame
         self._in_flight = False  # frames of earlier transactions await their acks
-        self._backfill_looked = False  # this transaction has run its one backfill step
-        self._backfill_left = False  # a backfill needs more steps
-        self._backfill_cut = False  # a backfill has signed a history cut, which must precede its events
+        self._backfill_stepped = False  # this transaction has run its one backfill step
+        self._backfill_pending = False  # a backfill needs more steps
+        self._cut_unstaged = False  # a backfill has signed a history cut, which must precede its events
         self._offer_in_flight = False
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
@@ -132,19 +135,21 @@ class FrameStager:
         self._offer_to = offer_to  # delayed offers are due up to this log position
         self._planner: OfferPlanner | None = None
         self._vector_clock: dict[bytes, int] | None = None
-        self._follow(staged)
-        self._catch_up = CatchUp(context, tx, stream, offered, linked, self.passed(outbound), staged)
+        self._continue_after(staged)
+        self._catch_up = CatchUp(context, tx, stream, offered, linked, self.with_cursors(outbound), staged)
 
-    def _follow(self, staged: Sequence[StagedRow]) -> None:
+    def _continue_after(self, staged: Sequence[StagedRow]) -> None:
         """Continue after the frames that are in flight."""
         if staged:
             last = staged[-1]
-            self._no, self.cursor, self.record_cursor = last.no, last.cursor_after, last.record_cursor_after
-            self.offer_cursor = self._offer_carried = last.offer_cursor_after
+            self._no = last.no
+            self.cursor = last.cursor_after
+            self.record_cursor = last.record_cursor_after
+            self.offer_cursor = self._stored_offer_cursor = last.offer_cursor_after
             self._in_flight = True
             self._offer_in_flight = any(each.items.kind == outbound_stream.OFFERED for each in staged)
 
-    def fill(self, room: int, ahead: LiveCursor) -> bool:
+    def fill(self, room: int, live: LiveCursor) -> bool:
         """Stage up to `room` ordered frames, plus live frames. Return whether more ordered frames may follow.
 
         `cursor` moves past filtered events even if nothing is staged.
@@ -153,90 +158,93 @@ class FrameStager:
             # Scan first, so that the frames store the new offer cursor.
             self._scan_offers(self._begin_offering(self.offer_cursor))
         resend_if_changed(self._tx, self._stream, self._schema, self._allowed.text, self.record_cursor)
-        records = self._take(room, self._new_records, self._records_again)
-        if ahead.room and (records or self._records_are_out()):
-            self._stage_live(ahead)
-        events = (self._events_again, self._state, self._new_events, self._offers, self._end_history, self._answers)
-        self.caught_up = records and self._take(room, *events) and not (self._offer_scan_pending or self._backfill_left)
+        records_done = self._run_steps(room, self._new_records, self._resent_records)
+        if live.room and (records_done or self._all_records_staged()):
+            self._stage_live(live)
+        steps = (self._resent_events, self._state, self._new_events, self._offers, self._end_history, self._answers)
+        events_done = records_done and self._run_steps(room, *steps)
+        self.caught_up = events_done and not (self._offer_scan_pending or self._backfill_pending)
         if self._vector_clock is not None:
             frontier.write_local(self._tx, self._vector_clock, self._context.site)
-        # The stored cursor cannot skip filtered rows while frames are in flight. The next ack resumes the scan.
-        passed = self._log_scan_pending or (self._offer_scan_pending and self.offer_cursor != self._offer_carried)
-        waits = passed and (self._in_flight or self.frames)
-        return self._backfill_left or not (self.caught_up or waits)
+        return self._backfill_pending or not (self.caught_up or self._scan_awaits_ack())
 
-    def _take(self, room: int, *steps: Callable[[], bool]) -> bool:
+    def _scan_awaits_ack(self) -> bool:
+        """Return whether an unfinished scan must wait: its progress cannot be stored while frames are in flight."""
+        offer_scan_moved = self._offer_scan_pending and self.offer_cursor != self._stored_offer_cursor
+        return (self._log_scan_pending or offer_scan_moved) and (self._in_flight or bool(self.frames))
+
+    def _run_steps(self, room: int, *steps: Callable[[], bool]) -> bool:
         """Run the steps in order while there is room. Return whether all are exhausted."""
         for step in steps:
-            while self._in_order < room and step():
+            while self._ordered_frames < room and step():
                 pass
-            if self._in_order >= room or self._log_scan_pending:
+            if self._ordered_frames >= room or self._log_scan_pending:
                 return False
         return True
 
     # --- Live events
 
-    def _records_are_out(self) -> bool:
+    def _all_records_staged(self) -> bool:
         """Return whether all records are staged. No event may overtake one."""
         after = offers.records_after(self._tx, self.record_cursor, self._records)
         return not after.positions and not resend_queue.due(self._tx, self._stream, resend_queue.RECORD, 1)
 
-    def _stage_live(self, ahead: LiveCursor) -> None:
+    def _stage_live(self, live: LiveCursor) -> None:
         """Stage new own events as live frames, unless the cursor will reach them soon."""
         end = self._context.next_position - 1
         if end - self.cursor <= LIVE_BACKLOG and not self._has_many_resends():
             return  # without a backlog, an ordinary write need not search for live events
         positions = (
-            _pending_live_positions(self._context, self._tx, max(ahead.after, self.cursor)) if ahead.after < end else []
+            _pending_live_positions(self._context, self._tx, max(live.after, self.cursor)) if live.after < end else []
         )
-        if positions and not self._is_behind(end):
+        if positions and not self._has_long_backlog(end):
             return
-        for _ in range(ahead.room):
-            offer, done = offers.events_at(self._tx, positions, self._allowed, LIVE_EVENTS)
-            if offer.positions:
-                self._stage_events(outbound_stream.LIVE, uncached_batch(offer))
-            if done:
-                ahead.after = done[-1]
-            positions = positions[len(done) :]
+        for _ in range(live.room):
+            batch, examined = offers.events_at(self._tx, positions, self._allowed, LIVE_EVENTS)
+            if batch.positions:
+                self._stage_events(outbound_stream.LIVE, uncached_batch(batch))
+            if examined:
+                live.after = examined[-1]
+            positions = positions[len(examined) :]
         if not positions:
-            ahead.after = end
+            live.after = end
 
-    def _is_behind(self, end: int) -> bool:
+    def _has_long_backlog(self, end: int) -> bool:
         """Return whether the backlog exceeds LIVE_BACKLOG events.
 
         Also moves the cursor past filtered events. A live frame stores that cursor like any other frame.
         """
-        only = self._carries_only
-        upcoming = offers.events_after(self._tx, self.cursor, self._stream.no, self._allowed, end, 1, author_no=only)
+        author = self._only_author
+        upcoming = offers.events_after(self._tx, self.cursor, self._stream.no, self._allowed, end, 1, author_no=author)
         self.cursor = upcoming.positions[0] - 1 if upcoming.positions else upcoming.scanned_to
-        first = end - self.cursor
-        if only is not None and first > LIVE_BACKLOG:  # relayed events are offered later and do not count
-            first = len(offers.newest_of(self._tx, only, self.cursor, LIVE_BACKLOG + 1))
-        return first > LIVE_BACKLOG or self._has_many_resends()
+        backlog = end - self.cursor
+        if author is not None and backlog > LIVE_BACKLOG:  # relayed events are offered later and do not count
+            backlog = len(offers.newest_of(self._tx, author, self.cursor, LIVE_BACKLOG + 1))
+        return backlog > LIVE_BACKLOG or self._has_many_resends()
 
     def _has_many_resends(self) -> bool:
         return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG
 
     @property
-    def _carries_only(self) -> int | None:
+    def _only_author(self) -> int | None:
         """The number of the only site whose events are sent without an offer, or None if offers are off."""
         return None if self.offer_cursor is None else self._context.sites.number(self._tx, self._context.site)
 
-    def passed(self, outbound: Outbound) -> Outbound:
+    def with_cursors(self, outbound: Outbound) -> Outbound:
         """Return `outbound` with its cursors past the skipped rows. Valid only if nothing is in flight."""
         return replace(outbound, cursor=self.cursor, record_cursor=self.record_cursor, offer_cursor=self.offer_cursor)
 
     # --- Results of the offer scan
 
     @property
-    def waiting(self) -> frozenset[bytes]:
+    def delayed_authors(self) -> frozenset[bytes]:
         """The authors of events that wait to be offered."""
-        return frozenset() if self._planner is None else self._planner.waiting
+        return frozenset() if self._planner is None else self._planner.delayed_authors
 
     @property
-    def passed_held(self) -> bool:
+    def passed_known_event(self) -> bool:
         """Whether the offer cursor passed an event that the peer may already have."""
-        return self._planner is not None and self._planner.passed_held
+        return self._planner is not None and self._planner.passed_known_event
 
     @property
     def seen_to(self) -> int | None:
@@ -248,86 +256,90 @@ class FrameStager:
         """Whether watermarks may be sent. They must follow any events wanted from an offer (profile §14)."""
         return self.caught_up and not self._offer_in_flight
 
-    # --- Steps. Each stages at most one frame and returns whether it may have more.
+    # --- Steps
 
     def _new_records(self) -> bool:
-        offer = offers.records_after(self._tx, self.record_cursor, self._records)
-        self.record_cursor = offer.scanned_to
-        if offer.positions:
-            self._stage_records(outbound_stream.RECORDS, offer)
-        return not offer.exhausted
+        batch = offers.records_after(self._tx, self.record_cursor, self._records)
+        self.record_cursor = batch.scanned_to
+        if batch.positions:
+            self._stage_records(outbound_stream.RECORDS, batch)
+        return not batch.exhausted
 
-    def _records_again(self) -> bool:
+    def _resent_records(self) -> bool:
         """Stage a frame of records from the resend queue."""
         due = resend_queue.due(self._tx, self._stream, resend_queue.RECORD, BATCH_EVENTS)
         if not due:
             return False
-        offer, done = offers.records_at(self._tx, due, self._records)
-        resend_queue.remove(self._tx, self._stream, resend_queue.RECORD, done)
-        if offer.positions:
-            self._stage_records(outbound_stream.RECORDS_RESENT, offer)
+        batch, examined = offers.records_at(self._tx, due, self._records)
+        resend_queue.remove(self._tx, self._stream, resend_queue.RECORD, examined)
+        if batch.positions:
+            self._stage_records(outbound_stream.RECORDS_RESENT, batch)
         return True
 
-    def _events_again(self) -> bool:
+    def _resent_events(self) -> bool:
         """Stage a frame of events from the resend queue, or refill that from a backfill."""
-        if self._backfill_cut:  # its history cut must precede the events that it thinned out
-            self._backfill_cut = self._new_records()
+        if self._cut_unstaged:  # a backfill has left out history; the record that says so must go first
+            self._cut_unstaged = self._new_records()
             return True
         due = resend_queue.due(self._tx, self._stream, resend_queue.EVENT, self._batch)
         if not due:
             return self._backfill()
-        offer, done = offers.events_at(self._tx, due, self._allowed, self._batch)
-        resend_queue.remove(self._tx, self._stream, resend_queue.EVENT, done)
-        if offer.positions:
-            self._stage_events(outbound_stream.EVENTS_RESENT, uncached_batch(offer))
+        batch, examined = offers.events_at(self._tx, due, self._allowed, self._batch)
+        resend_queue.remove(self._tx, self._stream, resend_queue.EVENT, examined)
+        if batch.positions:
+            self._stage_events(outbound_stream.EVENTS_RESENT, uncached_batch(batch))
         return True
 
     def _backfill(self) -> bool:
         """Refill the resend queue with at most one backfill step per transaction."""
-        if self._backfill_looked or not backfills.any_pending(self._tx, self._stream):
+        if self._backfill_stepped or not backfills.any_pending(self._tx, self._stream):
             return False
-        self._backfill_looked = True
+        self._backfill_stepped = True
         generation = schema_records.generation(self._tx)
-        self._backfill_left = backfill.step(self._context, self._tx, self._stream)
-        self._backfill_cut = schema_records.generation(self._tx) != generation  # whether the step signed a history cut
+        self._backfill_pending = backfill.step(self._context, self._tx, self._stream)
+        self._cut_unstaged = schema_records.generation(self._tx) != generation  # whether the step signed a history cut
         return True
 
     def _state(self) -> bool:
         """Stage a catch-up's current state, which moves no cursor (profile §25)."""
-        if not self._catch_up.sends_state:
-            # Declined history is skipped only after the state's ack.
-            self._log_scan_pending = self._catch_up.awaits_state_ack
-            return False
-        offer = self._catch_up.take_state(self._allowed, self._batch) if self._catch_up.gather() else None
-        if offer is not None and offer.positions:
-            self._stage_events(outbound_stream.AHEAD, uncached_batch(offer))
-        elif offer is not None and offer.exhausted and not self._catch_up.announce_next_cut():
-            self._stage_events(outbound_stream.STATE_SENT, _no_events())
+        catch_up = self._catch_up
+        if not catch_up.sends_state:
+            # Hold back the later steps: history that the peer declined may be skipped only after the state's ack.
+            self._log_scan_pending = catch_up.awaits_state_ack
+        elif not catch_up.scan_state():
+            self._log_scan_pending = True
         else:
-            self._log_scan_pending = True  # the next transaction stages any new cut before further events
-        return not self._log_scan_pending
+            batch = catch_up.take_state(self._allowed, self._batch)
+            if batch.positions:
+                self._stage_events(outbound_stream.AHEAD, uncached_batch(batch))
+            elif batch.exhausted and not catch_up.announce_next_cut():
+                self._stage_events(outbound_stream.STATE_SENT, _no_events())
+            else:  # this page was filtered out, or a new history cut must be staged first
+                self._log_scan_pending = True
+            return not self._log_scan_pending
+        return False
 
     def _end_history(self) -> bool:
         """Stage the frame that ends a catch-up, once no offer or backfill can add to its history."""
         offers_left = self.offer_cursor is not None and self.offer_cursor < self._catch_up.omits_to
-        is_pending = offers_left or self._offer_in_flight or self._offer_scan_pending or self._backfill_left
+        is_pending = offers_left or self._offer_in_flight or self._offer_scan_pending or self._backfill_pending
         if self._catch_up.sends_history and not is_pending:
             self._stage_events(outbound_stream.CAUGHT_UP, _no_events())
         return False
 
     def _new_events(self) -> bool:
         """Stage the next events in log order. A batch that skips events is specific to this peer, and not cached."""
-        place = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
+        query = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
         if (skip := self._catch_up.skip()) is None:
-            content = self._context.cache(BatchCache).events_after(*place, self._carries_only)
+            content = self._context.cache(BatchCache).events_after(*query, self._only_author)
         else:
-            content = uncached_batch(offers.events_after(*place, author_no=self._carries_only, skip=skip))
-        offer = content.offer
-        self.cursor = offer.scanned_to
-        if offer.positions:
+            content = uncached_batch(offers.events_after(*query, author_no=self._only_author, skip=skip))
+        batch = content.offer
+        self.cursor = batch.scanned_to
+        if batch.positions:
             self._stage_events(outbound_stream.EVENTS, content)
-        self._log_scan_pending = not offer.positions and not offer.exhausted
-        return not (offer.exhausted or self._log_scan_pending)
+        self._log_scan_pending = not batch.positions and not batch.exhausted
+        return not (batch.exhausted or self._log_scan_pending)
 
     def _offers(self) -> bool:
         """Stage an offer of the relayed events that are due."""
@@ -336,15 +348,15 @@ class FrameStager:
             return False
         if not planner.scanned:
             self._scan_offers(planner)
-        if not planner.more:
+        if not planner.has_due_events:
             return False
-        positions, named = planner.take(self._catch_up.skip())
+        positions, offered_events = planner.take(self._catch_up.skip())
         self.offer_cursor = planner.cursor
         if positions:
-            frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(named))
-            self._add(Items(outbound_stream.OFFERED, tuple(positions)), encode_frame(frame))
+            frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(offered_events))
+            self._store_frame(Items(outbound_stream.OFFERED, tuple(positions)), encode_frame(frame))
             self._offer_in_flight = True
-        self._log_scan_pending = not positions and planner.more
+        self._log_scan_pending = not positions and planner.has_due_events
         return not self._log_scan_pending
 
     def _scan_offers(self, planner: OfferPlanner) -> None:
@@ -366,18 +378,18 @@ class FrameStager:
     def _answers(self) -> bool:
         """Stage the `answered` frame for the peer's oldest request, once all backfills are done."""
         waiting = resend_queue.answers(self._tx, self._stream, 1)
-        if not waiting or self._backfill_left:
+        if not waiting or self._backfill_pending:
             return False
         resend_queue.remove_answer(self._tx, self._stream, waiting[0])
         frame = Answered(epoch=self._epoch, no=self._no + 1, id=waiting[0])
-        self._add(Items(outbound_stream.ANSWERED, (), waiting[0]), encode_frame(frame))
+        self._store_frame(Items(outbound_stream.ANSWERED, (), waiting[0]), encode_frame(frame))
         return True
 
     # --- Frames.
 
-    def _stage_records(self, kind: int, offer: offers.OfferBuilder) -> None:
-        frame = Records(epoch=self._epoch, no=self._no + 1, records=offer.data)
-        self._add(Items(kind, tuple(offer.positions)), encode_frame(frame))
+    def _stage_records(self, kind: int, batch: offers.OfferBuilder) -> None:
+        frame = Records(epoch=self._epoch, no=self._no + 1, records=batch.data)
+        self._store_frame(Items(kind, tuple(batch.positions)), encode_frame(frame))
 
     def _stage_events(self, kind: int, content: BatchContent) -> None:
         """Stage a frame of events, with this node's vector clock. A peer that takes offers gets only its changes."""
@@ -394,14 +406,14 @@ class FrameStager:
             frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=offer.data))
         else:
             frame = encode_frame(self._batch_of(clock, content, self._catch_up.phase(items, self._read_to)))
-        self._add(items, frame)
+        self._store_frame(items, frame)
         self._catch_up.note_staged(items)
 
     @property
     def _read_to(self) -> int:
         """The log position up to which everything is staged, apart from delayed offers."""
         planner = self._planner
-        return min(self.cursor, planner.cursor) if planner is not None and planner.more else self.cursor
+        return min(self.cursor, planner.cursor) if planner is not None and planner.has_due_events else self.cursor
 
     def _batch_of(
         self, clock: dict[bytes, int], content: BatchContent, phase: Phase | None
@@ -411,10 +423,11 @@ class FrameStager:
             return BatchFrame(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data, phase=phase)
         return DeflatedBatch(epoch=self._epoch, no=self._no + 1, clock=clock, deflated=deflated, phase=phase)
 
-    def _add(self, items: Items, cbor: bytes) -> None:
+    def _store_frame(self, items: Items, cbor: bytes) -> None:
         """Store an encoded frame under the next number, with the cursors that apply once it is acknowledged."""
         self._no += 1
-        self._in_order += items.kind != outbound_stream.LIVE
+        if items.kind != outbound_stream.LIVE:
+            self._ordered_frames += 1
         row = StagedRow(
             self._no,
             digest(cbor),
@@ -425,6 +438,6 @@ class FrameStager:
             expires_ms=self._allowed.take_expiry(),
             offer_cursor_after=self.offer_cursor,
         )
-        self._offer_carried = self.offer_cursor
+        self._stored_offer_cursor = self.offer_cursor
         outbound_stream.add_staged(self._tx, self._stream, row, cbor)
         self.frames.append(StagedFrame(row.staged, cbor))

@@ -61,20 +61,20 @@ def sync_state(
     row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
     stream = Stream(peer, row[0] if row else -1, path)
     state = SyncState()
-    staged = _sending(tx, stream, state)
-    state.inbound = _try(state, lambda: inbound.read_checked(tx, stream))
-    state.asked = _try(state, lambda: _pending_requests(tx, stream)) or ()
-    state.backfills = [each.wanted for each in _try(state, lambda: backfills.pending(tx, stream)) or ()]
+    staged = _read_outbound(tx, stream, state)
+    state.inbound = _read_or_note(state, lambda: inbound.read_checked(tx, stream))
+    state.asked = _read_or_note(state, lambda: _pending_requests(tx, stream)) or ()
+    state.backfills = [each.wanted for each in _read_or_note(state, lambda: backfills.pending(tx, stream)) or ()]
     state.unanswered = resend_queue.answers(tx, stream)
     state.reoffers, state.rejected = resend_queue.count(tx, stream)
     allowed = TableFilter.read(tx, offered, now_ms)
-    if state.outbound is not None or not state.faults:
+    if state.outbound is not None or not state.faults:  # the cursors are readable, or nothing was sent yet
         at = state.outbound or Outbound(b"")
         counts = events_open(tx, stream, at, offered.scope.contains, now_ms, linked)
         state.events_behind, state.unconfirmed = counts
         state.records_behind = records_after(tx, stream, at.record_cursor, offered.scope.contains)
         state.oldest_ms = oldest_after(tx, stream, at, allowed)
-        _try(state, lambda: _dry_run(tx, stream, at, staged, allowed))
+        _read_or_note(state, lambda: _dry_run(tx, stream, at, staged, allowed))
     return state
 
 
@@ -92,16 +92,16 @@ def oldest_unacknowledged_ms(tx: Tx, peer: bytes, path: str, offered: PeerFilter
     return oldest_after(tx, stream, at, TableFilter.read(tx, offered, now_ms))
 
 
-def _sending(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
+def _read_outbound(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
     """Fill in the outbound part of `state`, and return its frames. Some reads only look for damage."""
-    state.outbound = _try(state, lambda: outbound_stream.read_outbound(tx, stream))
+    state.outbound = _read_or_note(state, lambda: outbound_stream.read_outbound(tx, stream))
     outbound = state.outbound
     if outbound is None:
         return []
-    _try(state, lambda: outbound_stream.past_epochs(tx, stream))
-    _try(state, lambda: outbound_stream.has_older_frames(tx, stream))
-    staged = _try(state, lambda: outbound_stream.read_staged(tx, stream, outbound)) or []
-    _try(state, lambda: outbound_stream.read_frames(tx, stream, staged))
+    _read_or_note(state, lambda: outbound_stream.past_epochs(tx, stream))
+    _read_or_note(state, lambda: outbound_stream.has_older_frames(tx, stream))
+    staged = _read_or_note(state, lambda: outbound_stream.read_staged(tx, stream, outbound)) or []
+    _read_or_note(state, lambda: outbound_stream.read_frames(tx, stream, staged))
     sizes = outbound_stream.frame_sizes(tx, stream)
     state.staged = [
         FrameInFlight(each.no, each.items.kind, len(each.items.positions), sizes.get(each.no, 0), each.attempts)
@@ -129,7 +129,8 @@ def _pending_requests(tx: Tx, stream: Stream) -> list[Request]:
     return [each for each in found if each is not None]
 
 
-def _try(state: SyncState, read: Callable[[], T]) -> T | None:
+def _read_or_note(state: SyncState, read: Callable[[], T]) -> T | None:
+    """Return the result of `read`. If the data is unreadable, add that to `state.faults` and return None."""
     try:
         return read()
     except CorruptStateError as error:

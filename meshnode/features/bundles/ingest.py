@@ -22,8 +22,8 @@ from meshnode.engine.delivery.relay_watermarks import (
     apply_relay_watermarks_untrusted,
     note_answered,
     own_ahead_untrusted,
+    save_peer_watermarks_untrusted,
 )
-from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
 from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError

@@ -351,7 +351,7 @@ class Network:
         if link.live:
             driver.start()
         elif link.opened_by_us and not link.admitted:
-            driver.open_to_stranger()
+            driver.open_to_non_member()
 
     def _hooks(self) -> DriverHooks:
         return DriverHooks(

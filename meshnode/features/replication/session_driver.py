@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import session_setup
 from meshnode.engine.delivery.peer_filter import PeerFilter
-from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
+from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, accept_retirement_untrusted
 from meshnode.errors import CloseCode, CorruptStateError, MeshError, ProtocolError
 from meshnode.features.replication.peer_status import PeerState
@@ -151,9 +151,9 @@ class SessionDriver:
             self._started = True
             self._spawn(self._open())
 
-    def open_to_stranger(self) -> None:
+    def open_to_non_member(self) -> None:
         """Let a peer that we dialed, and do not know as a member, introduce itself."""
-        self._execute(self.session.open_to_stranger())
+        self._execute(self.session.open_to_non_member())
 
     def send_bye(self, code: CloseCode, reason: str) -> None:
         """Send a `bye` frame and close the link."""
@@ -179,15 +179,15 @@ class SessionDriver:
 
     def send_comparison(self, frame: CompareFrame) -> None:
         """Send the peer one frame of a comparison of events and rows, as `verify` and `wait` make."""
-        self._execute(self.session.compare(frame))
+        self._execute(self.session.send_comparison(frame))
 
     def send_progress(self, frame: Progress) -> None:
         """Send progress reports."""
-        self._execute(self.session.progress(frame))
+        self._execute(self.session.send_progress(frame))
 
     def send_iroh_records(self, frame: IrohRecords) -> None:
         """Send iroh records."""
-        self._execute(self.session.iroh_records(frame))
+        self._execute(self.session.send_iroh_records(frame))
 
     def allow_sending(self, allowed: bool) -> None:
         """Allow or suspend sending events."""
@@ -380,7 +380,7 @@ class SessionDriver:
             return  # the outbound stream reports it
         events = pending.events_behind if self.session.is_sending else 0
         if self._backlog_reports.should_report(events):
-            self._execute(self.session.pending(events))
+            self._execute(self.session.send_backlog(events))
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
         """Store the records if they admit the peer (profile §7.2) or prove that this device is retired (§9.5)."""

@@ -56,13 +56,13 @@ class ChangeFeed:
                 yield page
             caught_up = cursor == before or (known is not None and cursor == change_cursor.ChangeCursor(known))
             # Let the writer read the next page right after its commit, which saves a hand-over between threads.
-            with storage.ahead.standing(partial(read, cursor)) as standing:
+            with storage.ahead.register(partial(read, cursor)) as waiting:
                 while caught_up and not self._closed():
                     await storage.changed.wait(changed, self._poll_s)
                     changed = storage.changed.listen()
                     if known is None or storage.last_change() != known:
                         break  # most notifications concern delivery to peers and add no change
-            ahead = standing.found
+            ahead = waiting.found
 
 
 def check_sequence_number(since: int | None) -> None:

@@ -450,7 +450,7 @@ def test_a_crashed_receive_job_leaves_no_changes(node: Node) -> None:
 
 
 def test_an_empty_session_says_that_nothing_is_staged() -> None:
-    assert Sender(None, ()).after == (bytes(8), 0)
+    assert Sender(None, ()).last_staged == (bytes(8), 0)
 
 
 def test_a_late_job_of_an_old_connection_does_not_replace_a_newer_epoch(node: Node) -> None:

@@ -39,9 +39,9 @@ def test_the_oldest_ids_are_evicted_at_the_limit() -> None:
     known = PeerCache()
     ids = [number.to_bytes(16, "big") for number in range(KNOWN_IDS + 1)]
     for each in ids:
-        known.offered(each)
-    assert [known.has(each) for each in ids].count(False) == 1
-    assert not known.has(ids[0])
+        known.add_id(each)
+    assert [known.has_id(each) for each in ids].count(False) == 1
+    assert not known.has_id(ids[0])
 
 
 def test_frontier_counters_are_sent_once_and_only_for_unconnected_sites() -> None:

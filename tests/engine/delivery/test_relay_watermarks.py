@@ -263,7 +263,7 @@ def test_a_claim_waits_for_the_frames_before_it(node: Node) -> None:
     assert heard.due(b"another!", 9) == ()
     assert heard.due(EPOCH, 4) == (claim(node, 5),)
     assert heard.due(EPOCH, 4) == ()
-    heard.again()
+    heard.requeue_claims()
     assert heard.due(EPOCH, 4) == (claim(node, 5),)
 
 
@@ -282,7 +282,7 @@ def test_a_watermark_beyond_the_skew_bound_is_ignored(node: Node) -> None:
     far, near = claim(node, SKEW_MS + 1), claim(node, 5)
     assert heard.take_untrusted(message(node, 0, far, near), node.time.now_ms) == 1
     assert heard.due(EPOCH, 1) == (near,)
-    heard.again()
+    heard.requeue_claims()
     assert heard.due(EPOCH, 1) == (near,)
     assert heard.entries == {near[:3]: PeerWatermark(hlc(node, 5), node.time.now_ms)}
 

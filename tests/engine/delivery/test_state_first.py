@@ -38,7 +38,7 @@ def small_limits():
         patch.object(current_state, "GATHER_ROWS", 5),
         patch.object(offers, "SKIP_ROWS", 7),
         patch.object(SendWindow, "events", 3),
-        patch.object(SendWindow, "room", property(lambda self: 2 - len(self._sent))),
+        patch.object(SendWindow, "room", property(lambda self: 2 - len(self._frames))),
     ):
         yield
 

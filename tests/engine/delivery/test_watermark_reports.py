@@ -12,8 +12,8 @@ from support.pair import Node, mesh
 from support.records import site_key
 
 from meshnode import limits
-from meshnode.engine.delivery import watermark_reports
-from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
+from meshnode.engine.delivery import relay_watermarks
+from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import peer_watermarks, peers
@@ -78,7 +78,7 @@ def test_groups_of_non_members_are_not_stored(node: Node) -> None:
 
 
 def test_invented_tables_are_bounded_per_peer_and_author(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watermark_reports, "UNKNOWN_GROUPS_PER_SITE", 3)
+    monkeypatch.setattr(relay_watermarks, "UNKNOWN_GROUPS_PER_SITE", 3)
     keep(node, {group(f"u{number}"): at(1) for number in range(5)})
     keep(node, {group(f"v{number}"): at(1) for number in range(5)} | {group("u1"): at(2), group(): at(3)})
     assert kept(node) == {group("u0"): at(1), group("u1"): at(2), group("u2"): at(1), group(): at(3)}
