@@ -21,6 +21,7 @@ from meshnode.features.reconcile.scan_task import OnItems, ScanTask
 from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.features.retention.deleted_row_exchange import DeletedRowExchange
+from meshnode.features.retention.deleted_rows import DeletedRows
 from meshnode.limits import COMPARISONS_SERVED
 from meshnode.model.site import short_text
 from meshnode.runtime.runtime import Runtime
@@ -34,6 +35,7 @@ from meshnode.wire.frames import (
     CompareFrame,
     CompareRequest,
     DeletedFrame,
+    DeletedRow,
 )
 
 PAUSE_S: Final = 1.0  # minimum pause between one member's comparisons
@@ -83,6 +85,10 @@ class ComparisonCoordinator:
         except MeshError as error:
             return RowComparison(pending=f"rows cannot be compared: {error}")
         return await self._checksums.compare(driver)
+
+    async def unasked_rows(self) -> list[DeletedRow]:
+        """Return the deleted rows whose values a conflict needs, and for which no member has answered yet."""
+        return await self._storage.read(lambda tx: DeletedRows(tx).unasked())
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: CompareFrame) -> None:
         """Route a comparison frame. A ProtocolError closes the connection."""

@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.net.transport.link import Link
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import CompareFrame
+from meshnode.wire.frames import CompareFrame, DeletedRow
 
 
 class PairingHandler(Protocol):
@@ -42,6 +42,9 @@ class ComparisonHandler(Protocol):
 
     async def compare_rows(self, driver: SessionDriver) -> RowComparison:
         """Compare checksums with a peer once, and take the next step in repairing a difference."""
+
+    async def unasked_rows(self) -> list[DeletedRow]:
+        """Return the deleted rows whose values a conflict needs, and for which no member has answered yet."""
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: CompareFrame) -> None:
         """Handle a peer's frame. A ProtocolError closes the connection."""

@@ -17,17 +17,21 @@ from meshnode.features.replication.mesh import FolderInbox, Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views, wait_result
 from meshnode.features.replication.row_check import RowCheck
 from meshnode.home.config import DISABLED
+from meshnode.model.ancestry import Periods
+from meshnode.model.scope import Scope
 from meshnode.model.site import site_text
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.delivery import outbound_stream
+from meshnode.store.delivery import outbound_stream, peers
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import merge_queue
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.stream_state import BUNDLE_PATH
 
+_RECONNECT_MS = 600_000  # a member that has been away for longer may sync only by bundle or folder
 WAIT_POLL_S = 1.0  # longest interval between two checks while waiting
 _PAUSE_FACTOR = 10  # the pause after a check, as a multiple of its duration
 _MAX_PAUSE_S = 0.1
@@ -143,6 +147,15 @@ class ReplicationService:
         names = ", ".join(view.name or view.short for view in disconnected if view.site in inbox.unread)
         return names and f"a file from {names} in the sync folder is incomplete or has not been imported"
 
+    async def _deleted_rows_reason(self, views: Sequence[PeerView]) -> str:
+        """Return a reason if a member disconnected before any was asked for the values that a conflict needs, or ""."""
+        away = {bytes.fromhex(view.site) for view in views if not (view.linked or view.retired)}
+        scopes = await self._runtime.storage.read(lambda tx: _scopes_of_recent_peers(tx, away)) if away else []
+        network = self._mesh.network
+        rows = await network.comparisons.unasked_rows() if network and scopes else []
+        can_ask = any(scope.contains(row.schema, row.table) for scope in scopes for row in rows)
+        return "the values of deleted rows in conflicts have not been fetched: connect a member" if can_ask else ""
+
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
         only = (
             None if peer is None else await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer)[0].site)
@@ -192,6 +205,9 @@ class ReplicationService:
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                 result = _with_reasons(result, "concurrent edits are being merged")
                 row_check.is_final = False
+            if result.complete and not live_only and (reason := await self._deleted_rows_reason(views)):
+                result = _with_reasons(result, reason)
+                row_check.is_final = False
             remaining_s = deadline - loop.time()
             if result.complete or row_check.is_final or remaining_s <= 0 or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
@@ -223,6 +239,13 @@ class ReplicationService:
         if not (live_only or require_contact):  # otherwise the caller is not waiting for the sync folder
             result = _with_reasons(result, self._folder_reason(views))
         return result, views
+
+
+def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
+    """Return the scopes of those sites that were just connected, and whose release can send deleted rows."""
+    seen = {site for site, row in peers.read_all(tx).items() if wall_ms() - row.last_seen_ms < _RECONNECT_MS}
+    upgraded = Periods(schema_records.announcements(tx)).latest
+    return [peers.scope_of(tx, site) for site in sites & seen if site in upgraded]
 
 
 def _with_files(result: WaitResult, files: dict[str, str]) -> WaitResult:

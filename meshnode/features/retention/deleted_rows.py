@@ -62,6 +62,10 @@ class DeletedRows:
                 rows.append(DeletedRow(entry.schema, entry.name, key, state.tombstone, state.tombstone))
         return self.lacking(rows)
 
+    def unasked(self) -> list[DeletedRow]:
+        """Return the wanted rows for which no member has answered yet."""
+        return [row for row in self.wanted() if fetched_rows.read(self._tx, row.tombstone) is None]
+
     def lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
         """Return those of the rows that are deleted here too, and whose last values may not all be here."""
         found = (row for row in rows if (table := self._table(row)) and not self._is_whole(table, row))

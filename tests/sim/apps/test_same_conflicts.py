@@ -1,0 +1,26 @@
+"""Histories after which every device must list the same conflicts, and be able to resolve them."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.scenarios import TEXT_KEYS, act, play
+
+pytestmark = pytest.mark.slow
+
+
+def test_wait_does_not_succeed_before_a_member_was_asked_for_a_deleted_row():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, b, "sync", "release")
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, a, "sync", "compact")
+        await mesh.execute(b, "UPDATE t0 SET b = 'v2'")
+        await act(mesh, b, "release")
+        assert (await b.node.wait(timeout_s=3)).complete
+        await b.stop()
+        await asyncio.sleep(1)
+        assert "deleted rows" in (await a.node.wait(timeout_s=0)).reason
+
+    assert play(script, schema=TEXT_KEYS).findings == []
