@@ -55,25 +55,26 @@ class AffectedRows:
 
     def update(self, changes: Mapping[RowId, Change]) -> list[RowId]:
         """Decide these rows and all that depend on them, and return those whose verdicts are new."""
-        workspace, decided = self._workspace, []
-        parents = tuple(
-            (no, frozenset(workspace.parent_table(each).no for each in table.app.references))
-            for no, table in workspace.tables.items()
+        workspace = self._workspace
+        parent_tables = tuple(
+            (table_no, frozenset(workspace.parent_table(each).no for each in table.app.references))
+            for table_no, table in workspace.tables.items()
         )
-        waiting = by_table(changes)
-        for group in _groups(parents):
-            if rows := [(no, key) for no in group for key in waiting.get(no, ())]:
+        decided = []
+        to_decide = by_table(changes)
+        for group in _groups(parent_tables):  # parents first, so that a group can add rows to the later ones
+            if rows := [(table_no, key) for table_no in group for key in to_decide.get(table_no, ())]:
                 region = _Region(workspace, group, changes)
                 children = region.decide(rows)
-                decided += self._store(region, changes)
-                for no, keys in by_table(children).items():
-                    waiting.setdefault(no, []).extend(keys)
+                decided += self._save_region(region, changes)
+                for table_no, keys in by_table(children).items():
+                    to_decide.setdefault(table_no, []).extend(keys)
         return decided
 
-    def _store(self, region: _Region, taken: Collection[RowId]) -> list[RowId]:
+    def _save_region(self, region: _Region, incoming: Collection[RowId]) -> list[RowId]:
         """Save the region's base rows, and return those that the checkout must look at.
 
-        `taken` has the rows whose change came from the store, rather than from a rival or a parent.
+        `incoming` has the rows whose change came from the store, rather than from a rival or a parent.
         """
         changed, decided = [], []
         for row, (old, _) in region.rows.items():
@@ -84,7 +85,9 @@ class AffectedRows:
             if differs:
                 changed.append((row, old, new))
             # A row that stays hidden may need another repair, or another text in its conflict.
-            if differs or row in taken or row in self.after or (verdict and (verdict.unmet or verdict.base.hidden)):
+            has_problem = verdict and (verdict.unmet or verdict.base.hidden)
+            was_decided_earlier = row in self.after
+            if differs or row in incoming or was_decided_earlier or has_problem:
                 decided.append(row)
                 self.before.setdefault(row, old)
                 self.after[row] = new
@@ -182,17 +185,19 @@ class _Region:
 
     def _changed_claims(self, row: RowId) -> Iterator[tuple[int, bytes]]:
         """Yield the claims of a row whose children may need another verdict."""
-        old, new = self.rows[row].old, self._decided(row)
+        old, new = self.rows[row].old, self._new_base(row)
         had, has = ({*base.claims, *base.aliases} if base else set() for base in (old, new))
-        if old is None and new is None:
+        if old is None and new is None:  # no base lists its claims
             changed = self._key_claims(row)
-        else:
-            changed = had | has if self._concerns_all_children(row) else had ^ has
+        elif self._concerns_all_children(row):
+            changed = had | has
+        else:  # only the values that it has gained or lost
+            changed = had ^ has
         return ((row[0], claim) for claim in changed)
 
     def _concerns_all_children(self, row: RowId) -> bool:
         """Return whether a row's new verdict matters even to the children that refer to a value which it keeps."""
-        old, new = self.rows[row].old, self._decided(row)
+        old, new = self.rows[row].old, self._new_base(row)
         if old is None or new is None or (old.hidden, old.rival, old.mapped) != (new.hidden, new.rival, new.mapped):
             return True
         # Within one group, the order in which clashes were decided may have shaped the children's verdicts.
@@ -201,7 +206,8 @@ class _Region:
         # The children of a duplicate have the values of its stand-in.
         return new.hidden is Hidden.DUPLICATE and self._concerns_all_children((row[0], new.rival or b""))
 
-    def _decided(self, row: RowId) -> BaseRow | None:
+    def _new_base(self, row: RowId) -> BaseRow | None:
+        """Return a row's base with its new verdict, or None if the row is gone."""
         return self.verdicts[row].base if row in self.verdicts else None
 
     def _key_claims(self, row: RowId) -> set[bytes]:
@@ -225,6 +231,7 @@ class _Region:
             page = {row: self._as_parent(row, base) for row, base in self._load(parents)}
             found.update(page)
             self._parents.update(page)
+            # Go on with the rows that are shown in the place of hidden duplicates.
             parents = [
                 (row[0], base.rival) for row, base in page.items() if base.hidden is Hidden.DUPLICATE and base.rival
             ]
@@ -243,7 +250,8 @@ class _Region:
         workspace = self._workspace
         for row, base in rows.items():
             for reference in workspace.tables[row[0]].app.references:
-                if not reference.on_delete and references.decode(reference, base.own) is None:
+                is_undeclared = not reference.on_delete
+                if is_undeclared and references.decode(reference, base.own) is None:  # its author left no mark
                     key = parent_key(workspace, reference, base.own)
                     if key is None or row_states.get(self._tx, workspace.parent_table(reference).no, key) is None:
                         yield row, reference.cell

@@ -106,6 +106,7 @@ class Link(NamedTuple):
 
 
 def _encode_text(value: Any) -> msgspec.msgpack.Ext:
+    """Encode text that is not UTF-8 as an extension type, so that it does not come back as a blob."""
     return msgspec.msgpack.Ext(0, bytes(value))
 
 
@@ -170,8 +171,8 @@ def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow |
             removed.append(row)
         else:
             stored.append((*row, _encode(after)))
-        if before is None or after is None or _linking(before) != _linking(after):
-            old, new = _links(row, before), _links(row, after)
+        if before is None or after is None or _indexed_fields(before) != _indexed_fields(after):
+            old, new = _index_entries(row, before), _index_entries(row, after)
             unlinked += old - new
             added += new - old
     for sql, rows in (
@@ -238,12 +239,12 @@ def holder(tx: Tx, table_no: int, claim: bytes | None) -> tuple[bytes, BaseRow] 
     return next(iter(rows_with(tx, table_no, claim, Role.HOLDER)), None)
 
 
-def _linking(base: BaseRow) -> tuple[object, ...]:
+def _indexed_fields(base: BaseRow) -> tuple[object, ...]:
     """Return the fields that determine a row's index entries, so that an unchanged row need not be indexed again."""
     return base.claims, base.aliases, base.parents, base.hidden, base.rival
 
 
-def _links(row: RowId, base: BaseRow | None) -> set[tuple[object, ...]]:
+def _index_entries(row: RowId, base: BaseRow | None) -> set[tuple[object, ...]]:
     """Return a base row's entries in `meshnode_claims`."""
     if base is None:
         return set()

@@ -45,40 +45,51 @@ class Batch(NamedTuple):
 def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
     tx = workspace.tx
-    seen: set[bytes] = set()
-    # A changeset waits for content that is arriving. If that stalls, only the rows that need it stay as they are.
-    delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), seen)
-    if FIRST in seen:  # no row may enter the file before the replaced ones have left it
+    visited_changesets: set[bytes] = set()
+    # A changeset waits for its missing events, and for large values that are arriving.
+    delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), visited_changesets)
+    if FIRST in visited_changesets:  # no row may enter the file before the replaced ones have left it
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)
     has_changesets = pending_rows.any_changeset(tx)
-    size = 0
-    without_content = {
-        (table_no, key)
-        for table_no in (workspace.tables if has_blobs else ())
-        for key in row_states.withheld_because(tx, table_no, Cause.NO_CONTENT, -1)
-    }
-    rows: dict[RowId, None] = {}
-    more = False
     waits = ContentWaits(workspace, tables)
-    without_table = set[RowId]()
+    rows: dict[RowId, None] = {}  # an ordered set
+    awaiting_table = set[RowId]()  # their changeset also writes a table that the file does not have yet
+    size = 0
+    is_full = False
     for row in pending_rows.of_file(tx, workspace.file_no):
-        if row not in delayed and row not in rows and row not in without_table and not waits.delays(row):
-            if more := len(rows) >= BATCH_ROWS or size >= BATCH_BYTES:
-                break
-            together = _connected(workspace, [row], [], seen) if has_changesets else {row: None}
-            if tables.delays_changeset(together) and FIRST not in pending_rows.changesets_of(tx, row):
-                without_table.update(together)
-                continue
-            taken = {each: None for each in together if not waits.delays(each)}
-            size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
-            rows.update(taken)
-    # Also dequeue the rows of bound tables that the file lacks now. A table that returns is queued whole.
+        if row in delayed or row in rows or row in awaiting_table or waits.delays(row):
+            continue
+        is_full = len(rows) >= BATCH_ROWS or size >= BATCH_BYTES
+        if is_full:
+            break
+        group = _connected(workspace, [row], [], visited_changesets) if has_changesets else {row: None}
+        if tables.delays_changeset(group) and FIRST not in pending_rows.changesets_of(tx, row):
+            awaiting_table.update(group)
+            continue
+        taken = {each: None for each in group if not waits.delays(each)}
+        size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
+        rows.update(taken)
+    _dequeue(workspace, rows)
+    stalled = _without_content(workspace) if has_blobs else ()
+    ready = [row for row in rows if row[0] in workspace.tables and row not in stalled]
+    return Batch(ready, more=is_full, delayed=any(table_no in workspace.tables for table_no, _ in delayed))
+
+
+def _dequeue(workspace: Workspace, rows: Iterable[RowId]) -> None:
+    """Take this file's rows off the queue, even in tables that it lacks now. A table that returns is queued whole."""
     sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"
-    own = {no for (no,) in tx.execute(sql, (workspace.file_no,))}
-    pending_rows.remove(tx, [row for row in rows if row[0] in own])
-    ready = [row for row in rows if row[0] in workspace.tables and row not in without_content]
-    return Batch(ready, more, any(row[0] in workspace.tables for row in delayed))
+    bound_tables = {no for (no,) in workspace.tx.execute(sql, (workspace.file_no,))}
+    pending_rows.remove(workspace.tx, [row for row in rows if row[0] in bound_tables])
+
+
+def _without_content(workspace: Workspace) -> set[RowId]:
+    """Return the rows that lack a large value. If its download stalls, their changesets are shown without them."""
+    return {
+        (table_no, key)
+        for table_no in workspace.tables
+        for key in row_states.withheld_because(workspace.tx, table_no, Cause.NO_CONTENT, -1)
+    }
 
 
 def _connected(
@@ -97,14 +108,15 @@ def _connected(
 
 def _incomplete(workspace: Workspace) -> list[bytes]:
     """Return the changesets whose missing events can still arrive, and stop waiting for the others."""
-    waiting, delivered = [], dict[bytes, list[tuple[bytes, Hlc]]]()
+    waiting, drained = [], dict[bytes, list[tuple[bytes, Hlc]]]()
     for changeset, newest, seen_ms in pending_rows.incomplete_changesets(workspace.tx):
         physical, logical, site = split_clock(newest)
-        if site not in delivered:
-            delivered[site] = _delivered(workspace, site)
+        if site not in drained:
+            drained[site] = _drained_peers(workspace, site)
         # A peer has sent all that it has up to there, so the missing events were filtered out or compacted.
         passed = any(
-            hlc >= (physical, logical) and _covers(peer, site, hlc, changeset) for peer, hlc in delivered[site]
+            hlc >= (physical, logical) and _has_whole_changeset(peer, site, hlc, changeset)
+            for peer, hlc in drained[site]
         )
         if passed or workspace.context.membership.retired(site) or workspace.now_ms - seen_ms > GIVE_UP_MS:
             pending_rows.end_changeset(workspace.tx, changeset)
@@ -113,29 +125,32 @@ def _incomplete(workspace: Workspace) -> list[bytes]:
     return waiting
 
 
-def _delivered(workspace: Workspace, site: bytes) -> list[tuple[bytes, Hlc]]:
-    """Return the peers that have nothing more of a site's for this file, each with the newest clock that it has."""
+def _drained_peers(workspace: Workspace, site: bytes) -> list[tuple[bytes, Hlc]]:
+    """Return the peers from which this device has all of `site`'s events in the file's tables.
+
+    Each comes with the clock of the latest event by `site` that it reports having, in any table.
+    """
     context = workspace.context
     applied = {
         (each.schema, each.table): each.hlc for each in watermarks.all_watermarks(workspace.tx) if each.site == site
     }
     entries = (context.tables.entry(workspace.tx, table.schema, table.name) for table in workspace.tables.values())
-    wanted = [
+    file_tables = [
         (e.schema, e.name) for e in entries if context.policy.accepts_full_history(e.schema, e.name, e.table_class)
     ]
     peers = []
     for peer in context.membership.by_site:
         reported = {
-            group[1:]: mark.hlc
-            for group, mark in peer_watermarks.of_peer(workspace.tx, peer).items()
-            if group[0] == site
-        }  # a group is a site, a schema and a table
-        if reported and all(reported.get(table, ZERO) <= applied.get(table, ZERO) for table in wanted):
+            (schema, table): mark.hlc
+            for (author, schema, table), mark in peer_watermarks.of_peer(workspace.tx, peer).items()
+            if author == site
+        }
+        if reported and all(reported.get(table, ZERO) <= applied.get(table, ZERO) for table in file_tables):
             peers.append((peer, max(reported.values())))
     return peers
 
 
-def _covers(peer: bytes, author: bytes, hlc: Hlc, changeset: bytes) -> bool:
+def _has_whole_changeset(peer: bytes, author: bytes, hlc: Hlc, changeset: bytes) -> bool:
     """Return whether a peer that has an author's events up to `hlc` must have all of a changeset begun by then.
 
     It may not if it only relays them, and the event at `hlc` is in the middle of that changeset.

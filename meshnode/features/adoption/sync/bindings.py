@@ -87,7 +87,10 @@ class Binding(msgspec.Struct, frozen=True):
 
     @property
     def former_names(self) -> dict[str, str]:
-        """The renames that a value follows if a user has chosen it."""
+        """The former name of each renamed column, even where the migration may have converted its values too.
+
+        A value that a user chooses in a conflict is written under the new name.
+        """
         return self.unchecked_renames | self.renamed
 
 
@@ -229,7 +232,7 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
     preferred, other = (keyed, plain) if wants_token else (plain, keyed)
     if table.has_moving_key and not has_events(tx, plain.no):  # renumbering needs a token, and no row is lost by it
         return keyed
-    if table.rowid and not wants_token:  # the other form has the id that the profile's key replaces
+    if table.rowid and not wants_token:  # the profile states a key; the form with a token is keyed by the id instead
         return plain
     return other if _is_used(context, tx, other) and not _is_used(context, tx, preferred) else preferred
 
@@ -273,48 +276,49 @@ def bind(
 ) -> list[BoundTable]:
     """Create or update the replicated tables, and schedule the scans that new definitions need.
 
+    `unwatched` has the tables whose triggers may have missed writes, and `traces` the columns that were renamed.
     A table that has left the file keeps its binding and base, because a migration may be about to put it back.
     """
     known = {binding.name: (no, binding) for no, binding in read_bindings(tx, file.no).items()}
-    bound = []
+    bound_tables = []
     for table in tables:
         no, earlier = known.get(table.name, (None, None))
-        before = earlier  # becomes None if the base rows are no longer valid
-        is_rekeyed = before is not None and before.key != list(table.key_names)
-        # No usable base depends on the replicated table, so its key form can be chosen again.
-        if (
-            no is None
-            or before is None
-            or before.scan is Scan.MATCH
-            or is_rekeyed
-            or _gains_token(context, tx, no, table)
-        ):
-            entry, before = choose_entry(context, tx, file.options, table), None
+        has_base = False
+        if no is not None and earlier is not None and _has_valid_base(context, tx, no, earlier, table):
+            has_base = True
+            entry = context.tables.numbered(tx, no)
+        else:  # nothing depends on the replicated table, so its key form can be chosen again
+            entry = choose_entry(context, tx, file.options, table)
             if no is not None and no != entry.no:
                 unbind(context, tx, no, unregister=True)
-        else:
-            entry = context.tables.numbered(tx, no)
-        token = token_column(table.key_names) if entry.name != mesh_name(file.options, table.name)[1] else None
+        _, name_without_token = mesh_name(file.options, table.name)
+        token = None if entry.name == name_without_token else token_column(table.key_names)
         profile = file.options.profile.table(table.name)
-        bound.append(BoundTable(table, context.tables.number(tx, entry), entry.schema, entry.name, token, profile))
+        bound = BoundTable(table, context.tables.number(tx, entry), entry.schema, entry.name, token, profile)
+        bound_tables.append(bound)
         stated = stated_columns(file.options, table.name)
-        _register(context, tx, entry, bound[-1], stated)
-        if before is not None and table.name in unwatched:
+        _register(context, tx, entry, bound, stated)
+        if has_base and table.name in unwatched:
             sample = "the capture triggers were missing or could be skipped; scanning the table for missed writes"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
-        binding = _binding(table, earlier, before, traces.get(fold(table.name), {}), unwatched=table.name in unwatched)
-        save(tx, bound[-1].no, file.no, _with_stated(binding, stated))
+        binding, trace = _new_binding(table, earlier), traces.get(fold(table.name), {})
+        if has_base and earlier is not None:
+            binding = _with_differences(binding, earlier, trace, unwatched=table.name in unwatched)
+        else:
+            binding = msgspec.structs.replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
+        save(tx, bound.no, file.no, _with_stated(binding, stated))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
-    return bound
+    return bound_tables
 
 
-def _gains_token(context: Context, tx: Tx, table_no: int, table: AppTable) -> bool:
-    """Return whether a table must switch to a key with a token, because a new profile renumbers its rows.
-
-    That is possible only while the table has no events.
-    """
+def _has_valid_base(context: Context, tx: Tx, table_no: int, earlier: Binding, table: AppTable) -> bool:
+    """Return whether a table has base rows, and still has the key under which they are stored."""
+    if earlier.scan is Scan.MATCH or earlier.key != list(table.key_names):
+        return False
+    # A new profile that renumbers rows adds a token to the key, which is possible while the table has no events.
     name = context.tables.numbered(tx, table_no).name
-    return table.has_moving_key and name == plain_name(name) and not has_events(tx, table_no)
+    gains_token = table.has_moving_key and name == plain_name(name) and not has_events(tx, table_no)
+    return not gains_token
 
 
 def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None:
@@ -356,56 +360,63 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
     return ""
 
 
-def _binding(
-    table: AppTable, earlier: Binding | None, based: Binding | None, trace: Mapping[str, str], *, unwatched: bool
-) -> Binding:
-    """Return a table's next binding. `based` is the earlier one, if its base rows are still valid.
-
-    `trace` maps renamed columns to their former names. `unwatched` says that the capture triggers may have missed
-    writes.
-    """
+def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
+    """Return a binding for a table's present definition, with what an earlier one knows about its columns' past."""
     types = [(column.name, column.declared, column.not_null) for column in (*table.key, *table.columns.values())]
     definition = repr((types, table.uniques, table.references, sorted(table.checked)))
     definition += "".join(repr(each.stand_ins) for each in table.uniques if each.stand_ins)
-    local, roots, present = [*table.local], {**table.paths.roots}, {*table.columns, *table.local}
     binding = Binding(
         table.name,
         definition,
         [*table.key_names],
         [*table.columns],
         Scan.MATCH,
-        local=local,
+        local=[*table.local],
         key_stand_ins=table.uniques[0].stand_ins,
-        roots=roots,
+        roots={**table.paths.roots},
     )
-    if earlier is not None:
-        # What is known about each column's past outlives the base, for as long as the column exists.
-        fields = ("renamed", "unchecked_renames", "fillers", "rewritten_by", "swept_by", "filled")
-        histories = {field: getattr(earlier, field) for field in fields}
-        kept = {field: {k: v for k, v in each.items() if k in table.columns} for field, each in histories.items()}
-        lost = sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in present)})
-        renames = {new: old for new, old in (earlier.once_renamed | earlier.renamed).items() if new not in present}
-        binding = msgspec.structs.replace(binding, once_dropped=lost, once_renamed=renames, **kept)
-    if based is None:
-        return msgspec.structs.replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
-    changed = Scan.COMPARE if (definition, roots) != (based.definition, based.roots) else Scan.NONE
-    # Several migrations may run before the next scan, so their changes add up.
-    added = [name for name in table.columns if name in based.added or name not in (*based.columns, *based.local)]
-    dropped = [name for name in (*based.dropped, *based.columns) if name not in present]
-    traced = {**based.traced, **{name: based.traced.get(former, former) for name, former in trace.items()}}
+    if earlier is None:
+        return binding
+    of_remaining_columns = {
+        field: {name: fact for name, fact in getattr(earlier, field).items() if name in table.columns}
+        for field in ("renamed", "unchecked_renames", "fillers", "rewritten_by", "swept_by", "filled")
+    }
+    present = {*table.columns, *table.local}
     return msgspec.structs.replace(
         binding,
-        scan=Scan.REBUILT if unwatched else based.scan or changed,
+        once_dropped=sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in present)}),
+        once_renamed={new: old for new, old in (earlier.once_renamed | earlier.renamed).items() if new not in present},
+        **of_remaining_columns,
+    )
+
+
+def _with_differences(new: Binding, old: Binding, trace: Mapping[str, str], *, unwatched: bool) -> Binding:
+    """Return a new binding with its differences from the old one, and the scan that they need.
+
+    `trace` maps renamed columns to their former names. `unwatched` says that the triggers may have missed writes.
+    """
+    scan = Scan.COMPARE if (new.definition, new.roots) != (old.definition, old.roots) else Scan.NONE
+    # Several migrations may run before the next scan, so their changes add up.
+    added = [name for name in new.columns if name in old.added or name not in (*old.columns, *old.local)]
+    present = {*new.columns, *new.local}
+    dropped = [name for name in (*old.dropped, *old.columns) if name not in present]
+    traced = {**old.traced, **{name: old.traced.get(former, former) for name, former in trace.items()}}
+    return msgspec.structs.replace(
+        new,
+        scan=Scan.REBUILT if unwatched else old.scan or scan,
         added=added,
         dropped=dropped,
-        shared=[name for name in table.columns if name in (*based.shared, *based.local)],
-        has_new_roots=based.has_new_roots or roots != based.roots,
+        shared=[name for name in new.columns if name in (*old.shared, *old.local)],
+        has_new_roots=old.has_new_roots or new.roots != old.roots,
         traced={name: former for name, former in traced.items() if name in added and former in dropped},
     )
 
 
 def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
-    """Apply what the user has said about the columns that are gone. A change makes every row be shown again."""
+    """Let the renames that the user has stated, from old name to new, override those that were detected.
+
+    If that changes any, the table is scanned again, so that values under the old names reach the new columns.
+    """
     gone = {old: new for old, new in stated.items() if old not in binding.columns}
     renamed = {name: former for name, former in binding.renamed.items() if former not in gone}
     renamed.update({new: old for old, new in gone.items() if new in binding.columns})
@@ -454,12 +465,12 @@ def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mappi
     old_key = [(column, _affinity(declared)) for column, declared, in_key in found if in_key]
     same_key = old_key == [(column, _affinity(declared)) for column, declared in key.items()]
     before = {column: declared for column, declared, in_key in found if not in_key} if same_key else {}
-    if same_key and all(
-        name in before and _affinity(before[name]) is _affinity(each) for name, each in columns.items()
-    ):
+    has_columns = all(each in before and _affinity(before[each]) is _affinity(columns[each]) for each in columns)
+    if same_key and has_columns:
         return False
     # SQLite cannot alter a key or a type, so the table is rebuilt. Rows under another key cannot be kept.
     wanted = {fold(column) for column in (*key, *columns)}
+    # An old column is lost only if its name differs from a new one just in case, which SQLite does not allow.
     kept = {column: declared for column, declared in before.items() if column in columns or fold(column) not in wanted}
     definitions = ", ".join(f"{quote(column)} {declared}" for column, declared in {**key, **kept, **columns}.items())
     created = "meshnode_new" if found else quote(name)  # a rename parses the whole schema again

@@ -36,6 +36,7 @@ from meshnode.features.adoption.sync.batches import next_batch
 from meshnode.features.adoption.sync.edits import FileEdits
 from meshnode.features.adoption.sync.incoming import Incoming
 from meshnode.features.adoption.sync.repairs import Repairs, parent_key
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
@@ -93,8 +94,16 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
         rows = list(changes)
     edits = FileEdits(workspace, affected.before, affected.after)
-    result = Plan(edits.all(), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed))
-    result.unmigrated, result.awaited, result.moved = incoming.unmigrated, tables.awaited, repairs.moved
+    result = Plan(
+        edits.all(),
+        rows=len(batch.rows),
+        more=batch.more,
+        delayed=batch.delayed,
+        awaits_repair=bool(repairs.postponed),
+        unmigrated=incoming.unmigrated,
+        awaited=tables.awaited,
+        moved=repairs.moved,
+    )
     undo = ((row, affected.before[row]) for row in edits.rows)
     tx.executemany(
         "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
@@ -131,8 +140,8 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
             elif base.hidden and (before is None or before.hidden is not base.hidden):
                 result.hidden.append(row)
         if base is None and before is not None and before.hidden is not Hidden.INCOMPLETE:
-            file_conflicts.keep_deleted_row(tx, row, before.values)
-        if detail is not None or any_active:
+            file_conflicts.keep_deleted_row(tx, row, before.values)  # its open conflicts may have to restore it
+        if detail is not None or any_active:  # without a detail, this ends the row's conflict, if it has one
             status = Status.RESOLVED if base is not None and _is_decided(workspace, row, base) else Status.OPEN
             file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)
 
@@ -140,12 +149,13 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
 def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
     """Return whether a hidden row's conflict needs nothing from the user, and so is recorded as resolved."""
     if base.hidden is Hidden.UNIQUE and base.rival is not None:
-        return unique_choices.is_left_hidden(workspace, row, base.rival)
+        return unique_choices.is_left_hidden(workspace, row, base.rival)  # a user has chosen, perhaps elsewhere
     table = workspace.tables[row[0]]
     if base.hidden is Hidden.INCOMPLETE and (latest := workspace.latest_columns(table)):
         stored = store_rows.load(workspace.tx, table, row[1])
         edited = without_internal(stored.state.columns) if stored else {}
-        return bool(edited) and latest.issuperset(edited)  # such an edit never conflicts with a delete
+        return bool(edited) and latest.issuperset(edited)  # the merge rule `latest` never conflicts with a delete
+    # A duplicate loses nothing, unless it has values that have yet to be copied to the row shown instead.
     merged = merged_rows.find(workspace, row, base)
     return base.hidden is Hidden.DUPLICATE and not (merged and merged.waiting)
 
@@ -165,38 +175,57 @@ def undo(tx: Tx, file_no: int) -> None:
 
 
 def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Reference]) -> Detail | None:
-    """Return the conflict that lets a user bring back a hidden or invalid row."""
-    table = workspace.tables[row[0]]
+    """Return the conflict for a row that the file hides, or shows in another version than the store's.
+
+    `missing` has the row's foreign keys that lack a parent.
+    """
+    table, site = workspace.tables[row[0]], workspace.context.site
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or base.hidden is Hidden.DELETED:
         return None
     if not (base.hidden or base.problem):  # the row is shown, but without an edit from an older version
         name = base.outdated[0]
         theirs = Version(stored.newest([name]), stored.values.get(name))
-        ours = Version.local(workspace.context.site, 0, base.values[name])
-        return Detail(file_conflicts.VALUE, theirs, ours, name, _OUTDATED)
-    first = Version(stored.newest(table.app.claimed if base.rival else stored.values), without_internal(base.values))
-    if base.hidden is Hidden.INCOMPLETE:  # list what would come back; the deleter may have edited the row first
+        return Detail(file_conflicts.VALUE, theirs, Version.local(site, 0, base.values[name]), name, _OUTDATED)
+    if base.hidden in (Hidden.NO, Hidden.INVALID):  # the store's version is invalid; the file may show an earlier one
+        invalid = Version(stored.latest, without_internal(stored.values))
+        shown = Version.local(site, 0, None if base.hidden else without_internal(base.view))
+        text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
+        return Detail(Hidden.INVALID, invalid, shown, text=text)
+    return Detail(
+        base.hidden,
+        _hidden_side(workspace, row, base, stored),
+        _cause_side(workspace, row, base, stored, missing),
+        text=_MERGED if base.merged else _TEXTS[base.hidden],
+        rival=base.rival,
+        clashing=unique_choices.clashing_columns(workspace, table, base),
+    )
+
+
+def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> Version:
+    """Return the first side of a hidden row's conflict: the values that would come back, and the write at issue."""
+    table, values = workspace.tables[row[0]], base.values
+    if base.hidden is Hidden.INCOMPLETE:  # a delete has cleared the unedited cells, so take them from the log
         logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
         names = {*table.cells, *stored.state.columns}  # the edit may be to a column that the file no longer has
         known = {name: each for name, each in logged.items() if name in names and type(each) is not LargeValue}
         known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed))
-        first = Version(first.rank, without_internal({**base.values, **known, **stored.values}))
-    if base.hidden in (Hidden.NO, Hidden.INVALID):
-        valid = None if base.hidden else without_internal(base.view)
-        text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
-        second = Version.local(workspace.context.site, 0, valid)
-        return Detail(Hidden.INVALID, Version(stored.latest, without_internal(stored.values)), second, text=text)
-    # The second side is the cause: the row shown instead, the missing parent, or else the row's own delete.
-    other, value = stored, None
+        values = {**values, **known, **stored.values}
+    if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
+        rank = unique_choices.claim_rank(workspace, row, stored)
+    else:  # its latest write, counting only the unique columns if it clashes with another row
+        rank = stored.newest(table.app.claimed if base.rival else stored.values)
+    return Version(rank, without_internal(values))
+
+
+def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, missing: list[Reference]) -> Version:
+    """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own."""
+    table = workspace.tables[row[0]]
+    cause, values = stored, None
     if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):
-        other, value = rival, without_internal(rival.values)
+        cause, values = rival, without_internal(rival.values)
     elif missing and (key := parent_key(workspace, missing[0], base.own)):
-        other = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
-    rank = other.newest(table.app.claimed) if value else other.state.tombstone or other.latest
-    if base.hidden is Hidden.UNIQUE and base.rival is not None:
-        first = Version(unique_choices.claim_rank(workspace, row, stored), first.value)
-        rank = unique_choices.claim_rank(workspace, (row[0], base.rival), other)
-    text = _MERGED if base.merged else _TEXTS[base.hidden]
-    clashing = unique_choices.clashing_columns(workspace, table, base)
-    return Detail(base.hidden, first, Version(rank, value), text=text, rival=base.rival, clashing=clashing)
+        cause = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
+    if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
+        return Version(unique_choices.claim_rank(workspace, (table.no, base.rival), cause), values)
+    return Version(cause.newest(table.app.claimed) if values else cause.state.tombstone or cause.latest, values)

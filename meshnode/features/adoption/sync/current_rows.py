@@ -23,26 +23,31 @@ from meshnode.store.tables.pending_rows import RowId
 
 
 def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -> bool:
-    """Return whether the file shows a row, and each of its parents, exactly as the base says the store has it."""
-    if base.kept or base.mapped or base.unsigned or base.problem or base.outdated or base.aliases or base.disturbed:
+    """Return whether the file shows a row exactly as the store has it, with no clash over it or its parents."""
+    differs_from_store = base.kept or base.mapped or base.unsigned or base.problem or base.outdated
+    was_in_clash = base.aliases or base.disturbed
+    if differs_from_store or was_in_clash:
         return False
-    return all(
-        None in reference.wanted(base.values) if parent is None else not (parent.mapped or parent.disturbed)
-        for reference, parent in parents.items()
-    )
+    for reference, parent in parents.items():
+        if parent is None and None not in reference.wanted(base.values):
+            return False  # the foreign key is dangling
+        if parent is not None and (parent.mapped or parent.disturbed):
+            return False
+    return True
 
 
 def is_plain_edit(workspace: Workspace, table: BoundTable, base: BaseRow, stored: StoreRow, payload: Values) -> bool:
     """Return whether a write makes the store's row equal to the base, and leaves its relations to others alone."""
-    related = (name for each in table.app.references for name in (*each.columns, each.cell))
-    if not (table.app.claimed.isdisjoint(payload) and payload.keys().isdisjoint(related)):
-        return False
+    foreign_keys = (name for each in table.app.references for name in (*each.columns, each.cell))
+    if not (table.app.claimed.isdisjoint(payload) and payload.keys().isdisjoint(foreign_keys)):
+        return False  # another unique value or parent may hide or show other rows
     written = {**stored.values, **payload}
     return (
         written.keys() == base.values.keys()
         and not differing(written, base.values, written)
-        and base.revived == (stored.state.tombstone is not None)
-        and hlc_of_rank(stored.latest) <= workspace.context.clock  # not so after the clock was set back
+        and base.revived == (stored.state.tombstone is not None)  # the base has not missed a delete and reinsert
+        and hlc_of_rank(stored.latest) <= workspace.context.clock  # the write wins, unless the clock was set back
+        # A checkout would fill empty cells with defaults, or with the values under their columns' former names.
         and workspace.implied_defaults(table).keys() <= written.keys()
         and not workspace.bindings[table.no].renamed
     )

@@ -30,26 +30,34 @@ Bases: TypeAlias = Mapping[RowId, BaseRow | None]
 def record(workspace: Workspace, before: Bases, after: Bases) -> None:
     """Record the cycles that a checkout closes, and end the conflicts about those that are gone."""
     for table in workspace.tables.values():
-        references = _to_itself(table)
+        references = _self_references(table)
         for conflict in file_conflicts.undecided(workspace.tx, table.no, CYCLE) if references else ():
             if _cycle_through(workspace, conflict.row) is None:
                 file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
         for reference in references:
-            moved = {
-                row[1]: old.own
-                for row, new in after.items()
-                if row[0] == table.no and (old := before[row]) and new and not (old.hidden or new.hidden)
-                if differing(old.view, new.view, reference.columns)
-            }
-            cycles = _cycles(_Parents(workspace, table, reference, {}), sorted(moved))
-            if cycles:
-                # A cycle that was there before the checkout is the application's own, or is recorded already.
-                had = {key for each in _cycles(_Parents(workspace, table, reference, before), moved) for key in each}
-                for cycle in cycles:
-                    if had.isdisjoint(cycle) and not moved.keys().isdisjoint(cycle):
-                        _record_cycle(
-                            workspace, table, reference, cycle, {key: moved[key] for key in cycle if key in moved}
-                        )
+            _record_new_cycles(workspace, table, reference, before, after)
+
+
+def _record_new_cycles(
+    workspace: Workspace, table: BoundTable, reference: Reference, before: Bases, after: Bases
+) -> None:
+    """Record the cycles along one foreign key that include a row to which the checkout gives another parent."""
+    moved: dict[bytes, Values] = {}  # as they were before
+    for (table_no, key), new in after.items():
+        old = before[table_no, key]
+        if table_no != table.no or old is None or new is None or old.hidden or new.hidden:
+            continue
+        if differing(old.view, new.view, reference.columns):
+            moved[key] = old.own
+    cycles = _cycles(_Parents(workspace, table, reference, {}), sorted(moved))
+    if not cycles:
+        return
+    # A cycle that was there before the checkout is the application's own, or is recorded already.
+    in_old_cycle = {key for each in _cycles(_Parents(workspace, table, reference, before), moved) for key in each}
+    for cycle in cycles:
+        moved_in_cycle = {key: moved[key] for key in cycle if key in moved}
+        if moved_in_cycle and in_old_cycle.isdisjoint(cycle):
+            _record_cycle(workspace, table, reference, cycle, moved_in_cycle)
 
 
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
@@ -76,6 +84,7 @@ class _Parents:
         claim = None if base is None or base.hidden else self._reference.target.claim(self._reference.wanted(base.view))
         if claim is None:
             return None
+        # Find the row with the referenced value: among the earlier rows, or else among the stored ones they leave.
         stored = (row[1] for _, row in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
         return self._holders.get(claim) or next((each for each in stored if each not in self._earlier), None)
 
@@ -98,7 +107,7 @@ def _cycles(parents: _Parents, keys: Iterable[bytes]) -> list[list[bytes]]:
 def _cycle_through(workspace: Workspace, row: RowId) -> Reference | None:
     """Return the reference by which a row is its own ancestor, or None."""
     table = workspace.tables[row[0]]
-    for reference in _to_itself(table):
+    for reference in _self_references(table):
         if any(row[1] in cycle for cycle in _cycles(_Parents(workspace, table, reference, {}), [row[1]])):
             return reference
     return None
@@ -116,9 +125,10 @@ def _record_cycle(
         """Return the cells that give a row the parent that it had before a move."""
         events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move.rank]
         # A row that was inserted there, or whose history is gone, goes where the cycle was attached.
-        former = moved.get(key) or (whole_rows.undeleted(events) if events else moved[min(moved)])
+        fallback = moved[min(moved)]
+        former = moved.get(key) or (whole_rows.undeleted(events) if events else fallback)
         if any(former.get(name) is None and table.app.columns[name].not_null for name in reference.columns):
-            former = moved[min(moved)]
+            former = fallback
         return {name: former.get(name) for name in (*reference.columns, reference.cell)}
 
     moves = sorted(_moves(workspace, table, reference, cycle), key=lambda move: move[1].rank)
@@ -141,7 +151,7 @@ def _moves(
         yield key, Version(stored.newest(reference.columns), cells)
 
 
-def _to_itself(table: BoundTable) -> list[Reference]:
+def _self_references(table: BoundTable) -> list[Reference]:
     """Return the references along which a row can be moved. One that is part of the key cannot change."""
     references = (each for each in table.app.references if each.parent == table.app.name)
     return [each for each in references if table.app.columns.keys() >= set(each.columns)]

@@ -7,7 +7,6 @@ another row has its id. Its *local children*, in tables that do not sync, must n
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -34,49 +33,68 @@ class FileEdits:
         self._workspace, self._after = workspace, after
         self._shown = {row: (_if_shown(before[row]), _if_shown(after[row])) for row in after}  # old and new
         place = {no: at for at, no in enumerate(workspace.tables)}
-        self._edited = sorted(filter(self._changes, after), key=lambda row: place[row[0]])
+        self._edited = sorted(filter(self._needs_edit, after), key=lambda row: place[row[0]])
         # The tables that gain a row. Only there can a removed row have changed its key.
-        self._extended = {row[0] for row, base in after.items() if base is not None and before[row] is None}
+        self._tables_with_inserts = {row[0] for row, base in after.items() if base is not None and before[row] is None}
         # The rows that have given up their id to another, and may now come back under that one or a new one.
         displaced = [row for row, base in before.items() if base is not None and self._is_displaced(row, base)]
         self._displaced = {self._identity(row, before[row]) for row in displaced}
-        self._by_identity = {self._identity(row, after[row]): row[1] for row in self._edited if before[row] is None}
-        self._local = {self._identity(row, base): base.local for row, base in before.items() if base and base.local}
-        self._rejoined = [each for row in displaced if (each := self._rejoin(row, before[row]))]
-        self.rows = [*dict.fromkeys([*self._edited, *displaced])] if self._edited or self._rejoined else []
+        self._inserted_keys = {self._identity(row, after[row]): row[1] for row in self._edited if before[row] is None}
+        self._local_values = {
+            self._identity(row, base): base.local for row, base in before.items() if base and base.local
+        }
+        self._reattachments = [each for row in displaced if (each := self._reattach_children(row, before[row]))]
+        self.rows = [*dict.fromkeys([*self._edited, *displaced])] if self._edited or self._reattachments else []
         self._fates = {row: self._trace(row) for row in self._edited if after[row] is None}
 
     def all(self) -> list[Edit]:
-        """Return the edits, parents first. A key change is one UPDATE, so that triggers see what the author's did."""
+        """Return the edits, parents first."""
         pairs = {row: self._shown[row] for row in self._edited}
-        renamed = set()  # by an application, and not renumbered by sync
-        # Join the removal of an old key and the insert of its new one into a single edit.
-        for row, fate in self._fates.items():
-            if isinstance(fate, bytes) and (heir := (row[0], fate)) in pairs and pairs[heir][0] is None:
-                pairs[heir] = (pairs.pop(row)[0], pairs[heir][1])
-                if self._identity(row, pairs[heir][0]) not in self._by_identity:
-                    renamed.add(heir)
+        rekeyed_by_app = self._join_key_changes(pairs)
         # A row that takes a unique value from another which stays in the file must be written after it.
-        kept = (*pairs.items(), *(each for each in self._shown.items() if each[0] not in pairs))
-        held = Counter((row[0], claim) for row, (old, new) in kept if old and new for claim in old.claims)
+        all_pairs = {**self._shown, **pairs}
+        in_use = {(row[0], claim) for row, (old, new) in all_pairs.items() if old and new for claim in old.claims}
         edits = []
         for row, (old, new) in pairs.items():
             table = self._workspace.tables[row[0]].app
             if old and new:
-                takes = any(held[row[0], claim] for claim in new.claims if claim not in old.claims)
-                is_remapped = row not in renamed and bool(differing(old.view, new.view, table.key_names))
-                edits.append(Edit(row, table, old.view, new.view, takes or is_remapped, is_remapped=is_remapped))
+                takes_value = any((row[0], claim) in in_use for claim in new.claims if claim not in old.claims)
+                is_remapped = row not in rekeyed_by_app and bool(differing(old.view, new.view, table.key_names))
+                edits.append(Edit(row, table, old.view, new.view, takes_value or is_remapped, is_remapped=is_remapped))
             elif old:
                 edits.append(self._removal(row, old))
             elif new:
-                # A row that comes back gets its local children and local values again.
-                parked = self._while_displaced(row, new) if self._identity(row, new) in self._displaced else None
-                had = self._local.get(self._identity(row, new), {})
-                local = {name: had[name] for name in table.local if name in had}
-                edits.append(Edit(row, table, None, new.view, predecessor=parked, is_remapped=True, local=local))
-        return [*edits, *self._rejoined]
+                edits.append(self._insertion(row, new))
+        return [*edits, *self._reattachments]
 
-    def _rejoin(self, row: RowId, old: BaseRow | None) -> Edit | None:
+    def _join_key_changes(self, pairs: dict[RowId, tuple[BaseRow | None, BaseRow | None]]) -> set[RowId]:
+        """Join the removal of each old key with the insert of its new one, so that the file's triggers see an UPDATE.
+
+        `pairs` has each row before and after. Return the new keys that an application chose, rather than sync.
+        """
+        rekeyed_by_app = set()
+        for row, new_key in self._fates.items():
+            if not isinstance(new_key, bytes):  # the row was deleted
+                continue
+            moved = (row[0], new_key)
+            is_inserted = moved in pairs and pairs[moved][0] is None
+            if is_inserted:
+                old, _ = pairs.pop(row)
+                _, new = pairs[moved]
+                pairs[moved] = (old, new)
+                if self._identity(row, old) not in self._inserted_keys:  # renumbering by sync keeps a row's identity
+                    rekeyed_by_app.add(moved)
+        return rekeyed_by_app
+
+    def _insertion(self, row: RowId, new: BaseRow) -> Edit:
+        """Return the edit that adds a row. If it was hidden, it gets its local children and local values again."""
+        table, identity = self._workspace.tables[row[0]].app, self._identity(row, new)
+        parked = self._with_parking_id(row, new) if identity in self._displaced else None
+        saved = self._local_values.get(identity, {})
+        local = {name: saved[name] for name in table.local if name in saved}
+        return Edit(row, table, None, new.view, predecessor=parked, is_remapped=True, local=local)
+
+    def _reattach_children(self, row: RowId, old: BaseRow | None) -> Edit | None:
         """Return the edit that moves a displaced row's parked children to the row that it has been merged with.
 
         Return None unless the row has become a duplicate of a shown one.
@@ -86,21 +104,22 @@ class FileEdits:
         new = base_rows.get(workspace.tx, (row[0], key)) if isinstance(key, bytes) else None
         if old is None or new is None or new.hidden is not Hidden.DUPLICATE or new.rival is None:
             return None
-        parked = self._while_displaced(row, old)
-        stand_in = self._stand_in((row[0], new.rival))
+        parked = self._with_parking_id(row, old)
+        stand_in = self._parent_for_children((row[0], new.rival))
         return Edit(row, table.app, None, None, predecessor=parked, successor=stand_in, is_remapped=True)
 
     def _trace(self, row: RowId) -> bytes | Fate:
-        """Return the new key or the fate of a row that is gone."""
+        """Return the new key of a row whose key is gone, or else whether it is known to have been deleted."""
         fate = key_changes.trace(self._workspace, self._workspace.tables[row[0]], row[1])
-        if isinstance(fate, bytes):  # rows from one millisecond may share a token, so this is the better evidence
+        if isinstance(fate, bytes):  # its author has marked the key change, which is more certain than a token
             return fate
-        if renumbered := self._by_identity.get(self._identity(row, self._shown[row][0])):
+        # Sync has renumbered the row, if an inserted row has its token.
+        if renumbered := self._inserted_keys.get(self._identity(row, self._shown[row][0])):
             return renumbered
         # Without a new row in the table, it cannot have been a key change.
-        return Fate.DELETED if fate is Fate.UNKNOWN and row[0] not in self._extended else fate
+        return Fate.DELETED if fate is Fate.UNKNOWN and row[0] not in self._tables_with_inserts else fate
 
-    def _changes(self, row: RowId) -> bool:
+    def _needs_edit(self, row: RowId) -> bool:
         """Return whether a row enters the file, leaves it, or gets other values in it."""
         old, new = self._shown[row]
         if old is None or new is None:
@@ -113,12 +132,12 @@ class FileEdits:
         fate = self._fates.get(row)
         if isinstance(fate, bytes):  # its key has changed
             key: Any = cbor.load_untrusted(fate)  # validated when it was stored
-            return edit._replace(successor=self._stand_in((row[0], fate)) or {**old.view, **key})
+            return edit._replace(successor=self._parent_for_children((row[0], fate)) or {**old.view, **key})
         if fate is not None:
             return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is Fate.UNKNOWN)
         base = self._after[row]  # the row still exists, and is only hidden
         if base is not None and (base.hidden is Hidden.DUPLICATE or self._is_displaced(row, base)):
-            return edit._replace(successor=self._stand_in(row), is_remapped=True)
+            return edit._replace(successor=self._parent_for_children(row), is_remapped=True)
         return edit
 
     def _is_displaced(self, row: RowId, base: BaseRow) -> bool:
@@ -129,20 +148,20 @@ class FileEdits:
         return base.hidden is Hidden.SAME_ID
 
     def _identity(self, row: RowId, base: BaseRow | None) -> tuple[int, object]:
-        """Return what identifies a row even if it is renumbered, which is its token."""
+        """Return a row's table and birth token, which survive renumbering. Without a token, return the row's key."""
         table = self._workspace.tables[row[0]]
         return (row[0], base.values[table.key_names[-1]]) if base is not None and table.has_own_token else row
 
-    def _while_displaced(self, row: RowId, base: BaseRow) -> Values:
+    def _with_parking_id(self, row: RowId, base: BaseRow) -> Values:
         """Return a row with the unused negative id under which its local children are parked."""
         column, token = self._workspace.tables[row[0]].key_names
         return {**base.view, column: -_UNUSED_IDS - base.values[token] % _UNUSED_IDS}
 
-    def _stand_in(self, row: RowId) -> Values | None:
+    def _parent_for_children(self, row: RowId) -> Values | None:
         """Return what a row's local children should refer to: itself, the row shown instead, or an unused id."""
         base = base_rows.get(self._workspace.tx, row)
         if base is not None and self._is_displaced(row, base):
-            return self._while_displaced(row, base)
+            return self._with_parking_id(row, base)
         if base is not None and base.hidden is Hidden.DUPLICATE and base.rival is not None:
             base = base_rows.get(self._workspace.tx, (row[0], base.rival))
         return None if base is None else base.view

@@ -25,7 +25,7 @@ def to_sign(workspace: Workspace, row: RowId, base: BaseRow, *, whole: bool) -> 
     cells: Values = {}
     for rule in workspace.tables[row[0]].app.undeclared:
         was_exempt = bool(base.values.get(rule.cell))
-        claim = rule.claim_in(base.claims)
+        claim = rule.claim_in(base.claims)  # None if the rule does not cover the row, or it is exempt already
         is_exempt = _needs_exemption(workspace, row, base, rule, claim) if claim else was_exempt
         if is_exempt != was_exempt or (whole and is_exempt):
             cells[rule.cell] = b"\x01" if is_exempt else None
@@ -45,10 +45,11 @@ def _needs_exemption(workspace: Workspace, row: RowId, base: BaseRow, rule: Rule
     if len(holders) < 2:
         return False
     others = {(row[0], key): each for key, each in holders if key != row[1]}
-    # Of several rows that took the value together, the one with the lowest key keeps it.
     if _is_new_claim(workspace, row, base, rule):
+        # The row that had the value first stays under the rule. Of several that took it together, the lowest key does.
         return any(other < row or not _is_new_claim(workspace, other, each, rule) for other, each in others.items())
-    # The rule is newer than the rows. Those by different authors were brought together by sync.
+    # The rule is newer than the rows. Only rows by one author, or very many, show that the application allows this.
+    # Rows by different authors were brought together by sync, which is what the rule is for.
     authors = {store_rows.author(tx, other) for other in others if other < row}
     return len(others) == _MOST_COMPARED or store_rows.author(tx, row) in authors
 
@@ -57,6 +58,6 @@ def _is_new_claim(workspace: Workspace, row: RowId, base: BaseRow, rule: Rule) -
     """Return whether a row's unsigned change may be what gave it its value under this rule."""
     if (unsigned := base.unsigned) is None:
         return False
-    if unsigned.action is Action.FOUND:
+    if unsigned.action is Action.FOUND:  # found at adoption: the value is old if the mesh has the row, unless edited
         return row_states.get(workspace.tx, *row) is None or not {*unsigned.written}.isdisjoint(rule.names)
     return unsigned.action is not Action.UPDATE or not {*unsigned.written, *unsigned.unproven}.isdisjoint(rule.names)

@@ -41,17 +41,19 @@ class Incoming:
             versions = store_rows.load_all(workspace.tx, table, keys)
             for key in keys:
                 base, stored = bases.get(key), versions.get(key)
-                # None means that the whole row waits, and a list names the cells that do.
-                if stored is not None and (later := workspace.provenance(table).waiting_cells(stored.state)) != []:
+                # The cells that a newer version of the application wrote. None means that the whole row must wait.
+                too_new = [] if stored is None else workspace.provenance(table).waiting_cells(stored.state)
+                if stored is not None and too_new != []:
                     self.unmigrated.add(table_no)
-                    if later is None or base is None or base.hidden in UNFIT or not stored.whole:
-                        if base is not None:  # its rivals or parents may have changed
-                            changes[table_no, key] = Change(base, base)
+                    if base is None:
                         continue
-                    stored = stored.with_earlier(later, base.values)
+                    if too_new is None or base.hidden in UNFIT or not stored.whole:  # no part of it can be updated
+                        changes[table_no, key] = Change(base, base)  # but its rivals or parents may have changed
+                        continue
+                    stored = stored.with_earlier(too_new, base.values)
                 if base is None or base.unsigned is None:  # otherwise signing queues it again
                     new = self._from_store((table_no, key), base, stored)
-                    if new and base and base.hidden:
+                    if new and base and base.hidden:  # keep its unsynced columns for when it is shown again
                         new.local = base.local
                     changes[table_no, key] = Change(base, new)
         return changes
@@ -64,28 +66,35 @@ class Incoming:
         if not stored.whole:  # an edit has outlived a delete, and only its cells are left
             remains = {**old.values, **stored.values}
             return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
-        outdated = self._outdated(table, old, stored)
-        carried = store_rows.carry_over(self._workspace.tx, table, stored, self._workspace.bindings[table.no].renamed)
-        values = stored.values
-        if outdated or carried:
-            values = {**values, **carried, **{name: old.values[name] for name in outdated}}
-        kept = _still_kept(old, values)
         is_shown = base is not None and not base.hidden
-        for name, default in self._workspace.implied_defaults(table).items():
-            # A null that the file shows without an event may be one that an earlier release left out.
-            if name not in values and not (is_shown and name not in old.own and not table.token):
-                kept.setdefault(name, default)
-        kept.update(self._fillers(table, {**values, **kept}))
-        order = store_rows.claim_order(table, stored)
-        new = BaseRow(values, order=order, kept=kept, revived=stored.state.tombstone is not None, outdated=outdated)
+        new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
         # A version that the file already has is valid, whatever the checks here say.
-        in_file = base is not None and not base.hidden and not differing(new.own, base.own, table.app.columns)
-        problem = self._rejected.get(row) or ("" if in_file else table.checks.problem(new.own))
+        is_in_file = is_shown and not differing(new.own, old.own, table.app.columns)
+        problem = self._rejected.get(row) or ("" if is_in_file else table.checks.problem(new.own))
         if not problem:
             return new
-        if base is None or (base.hidden and not self._is_valid(row, base)):
+        if base is None or (base.hidden and not self._is_valid(row, base)):  # there is no valid version to keep
             return replace(new, hidden=Hidden.INVALID, problem=problem)
         return replace(base, problem=problem)  # the last valid version, from which a repair starts
+
+    def _adapt_to_file(self, table: BoundTable, old: BaseRow, stored: StoreRow, *, is_shown: bool) -> BaseRow:
+        """Return the store's row in the file's schema: with renames and defaults, and without unmigrated values."""
+        workspace = self._workspace
+        outdated = self._outdated(table, old, stored)
+        renamed = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
+        values = stored.values
+        if outdated or renamed:
+            values = {**values, **renamed, **{name: old.values[name] for name in outdated}}
+        file_only = _still_kept(old, values)
+        for name, default in workspace.implied_defaults(table).items():
+            # Releases from before tokens left nulls out of their events, so a null that the file shows may be real.
+            if name not in values and not (is_shown and name not in old.own and not table.token):
+                file_only.setdefault(name, default)
+        file_only.update(self._fillers(table, {**values, **file_only}))
+        order = store_rows.claim_order(table, stored)
+        return BaseRow(
+            values, order=order, kept=file_only, revived=stored.state.tombstone is not None, outdated=outdated
+        )
 
     def _is_valid(self, row: RowId, base: BaseRow) -> bool:
         """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
@@ -93,7 +102,10 @@ class Incoming:
         return not (base.hidden in UNFIT or row in self._rejected or checks.problem(base.own))
 
     def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
-        """Return the columns in which a value from before a migration would replace one from after it."""
+        """Return the columns in which the file keeps its migrated value, because the store's is not migrated yet.
+
+        If this file has converted prices to cents, an older device's edit in euros must wait for that device's upgrade.
+        """
         provenance, ranks = self._workspace.provenance(table), stored.state.columns
         names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
         outdated = [
@@ -101,9 +113,10 @@ class Incoming:
             for name in differing(base.values, stored.values, list(names))
             if name in ranks and provenance.is_outdated(name, ranks[name])
         ]
-        derived = [name for name in base.outdated if name in table.app.columns and name not in ranks]
-        if derived and any(provenance.awaits_author(rank) for name, rank in ranks.items() if name not in table.cells):
-            outdated += derived  # the author of a dropped column's value has yet to compute them
+        # These were computed here from a dropped column. They have no event until that column's editor has migrated.
+        computed = [name for name in base.outdated if name in table.app.columns and name not in ranks]
+        if computed and any(provenance.awaits_author(rank) for name, rank in ranks.items() if name not in table.cells):
+            outdated += computed
         return outdated
 
     def _fillers(self, table: BoundTable, row: Values) -> Values:

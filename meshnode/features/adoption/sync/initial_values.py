@@ -34,50 +34,64 @@ def group_of(table: BoundTable, name: str) -> list[str]:
 def is_initial(table: BoundTable, row: Values, name: str) -> bool:
     """Return whether a column and its group are as in every new row: null, or the stated default."""
     defaults, group = table.profile.defaults, group_of(table, name)
-    if defaults.keys() & group:  # then `latest` columns without one may differ in each new row, as a position does
+    # Beside a column with a default, ignore `latest` columns without one: like a position, they differ in each new row.
+    if defaults.keys() & group:
         group = [each for each in group if each in defaults or table.profile.merge.get(each) is not MergeRule.LATEST]
     return all(row.get(each) is None or same_value(row[each], defaults.get(each)) for each in group)
 
 
 def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
-    """Return the changes that end the conflicts over inserted defaults in which this device's value has lost."""
+    """Return the change that rewrites our edits which lost to inserted defaults, and ends conflicts over defaults."""
     tx, context, table = workspace.tx, workspace.context, workspace.tables[row[0]]
+    defaults = table.profile.defaults
+    if not defaults:
+        return []
     conflicts = [
         each
-        for each in (conflict_store.derived(tx, *row) if table.profile.defaults else ())
-        if each.status is Status.OPEN and each.column in table.profile.defaults and each.column in table.app.columns
+        for each in conflict_store.derived(tx, *row)
+        if each.status is Status.OPEN and each.column in defaults and each.column in table.app.columns
     ]
-    unlisted = [name for name in table.profile.defaults if name in workspace.latest_columns(table)]
-    stored = store_rows.load(tx, table, row[1]) if conflicts or unlisted else None
+    # A column with the merge rule `latest` has no conflicts, so it is examined whenever it has its default.
+    latest = [name for name in defaults if name in workspace.latest_columns(table)]
+    stored = store_rows.load(tx, table, row[1]) if conflicts or latest else None
     if stored is None or not stored.whole:
         return []
-    unlisted = [name for name in unlisted if is_initial(table, stored.values, name)]
-    if not (conflicts or unlisted):
+    latest = [name for name in latest if is_initial(table, stored.values, name)]
+    if not (conflicts or latest):
         return []
     replicated = context.destination(tx, context.tables.numbered(tx, table.no))
     assert replicated is not None
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], stored.state)
-    cells, settled = dict[str, object](), set[bytes]()
+    cells, settled = _settle_conflicts(table, heads, conflicts, context.site)
+    for name in latest:
+        winner = heads.winner(name)
+        for write in heads.heads(name):  # the cell's concurrent writes
+            is_our_edit = write.site == context.site and not is_initial(table, dict(write.cells), name)
+            if is_our_edit and winner is not None and _is_inserted_default(table, heads, name, winner, write):
+                cells.update(_group_cells(table, write, name))
+    change = replace(table.change(stored.values, cells), view=View(settles=frozenset(settled)))
+    return [change] if settled or cells else []
+
+
+def _settle_conflicts(
+    table: BoundTable, heads: RowHeads, conflicts: list[conflict_store.Conflict], site: bytes
+) -> tuple[Values, set[bytes]]:
+    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost."""
+    cells: Values = {}
+    settled = set()
     for conflict in conflicts:
         name = conflict.column or ""
         winner = heads.winner(name)
         sides = (each for each in heads.heads(name) if each.rank in (conflict.ours.rank, conflict.theirs.rank))
         loser = min((each for each in sides if each is not winner), key=lambda each: each.rank, default=None)
-        if winner is None or loser is None or loser.site != context.site:
+        if winner is None or loser is None or loser.site != site:
             continue
         if _is_inserted_default(table, heads, name, loser, winner):  # our default lost, as it should
             settled.add(conflict.id)
         elif _is_inserted_default(table, heads, name, winner, loser):  # another device's default beat our edit
             settled.add(conflict.id)
-            cells.update(_version(table, loser, name))
-    for name in unlisted:  # a `latest` column lists no conflict, but its losers are still heads
-        winner = heads.winner(name)
-        own = (each for each in heads.heads(name) if each.site == context.site)
-        for loser in (each for each in own if not is_initial(table, dict(each.cells), name)):
-            if winner is not None and _is_inserted_default(table, heads, name, winner, loser):
-                cells.update(_version(table, loser, name))
-    change = replace(table.change(stored.values, cells), view=View(settles=frozenset(settled)))
-    return [change] if settled or cells else []
+            cells.update(_group_cells(table, loser, name))
+    return cells, settled
 
 
 def _is_inserted_default(table: BoundTable, heads: RowHeads, name: str, write: Write, rival: Write) -> bool:
@@ -86,14 +100,15 @@ def _is_inserted_default(table: BoundTable, heads: RowHeads, name: str, write: W
     `rival` is the concurrent write to the cell. A write's `claim` says which earlier writes it has replaced.
     """
     claim = write.claim(name)
-    if write.kind is not Kind.UPSERT or claim is None or claim.others.bounds:
+    may_replace_others = claim is None or bool(claim.others.bounds)
+    if write.kind is not Kind.UPSERT or may_replace_others:
         return False
     # Compaction may have dropped its author's earlier write, but a rival that edited that one still names it.
     is_first = not any(each.site == write.site and each.rank < write.rank for each in heads.history(name))
     return is_first and not rival.included(name).last_of(write.site) and is_initial(table, dict(write.cells), name)
 
 
-def _version(table: BoundTable, write: Write, name: str) -> Values:
+def _group_cells(table: BoundTable, write: Write, name: str) -> Values:
     """Return a write's cells in a column's group, with those that say which rows they refer to."""
     group = group_of(table, name)
     parents = (each.cell for each in table.app.references if not set(group).isdisjoint(each.columns))

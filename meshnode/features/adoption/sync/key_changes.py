@@ -53,8 +53,9 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
         if new is None or old is None or old.unsigned is None:
             continue
         is_insert = new.unsigned is not None and new.unsigned.action in (Action.INSERT, Action.RECREATE)
+        # If another row had the new key, a DELETE and an unrelated UPDATE look the same. A move brings its values.
         if (change.was_taken or not is_insert) and differing(old.view, new.view, table.app.columns):
-            continue  # a row that replaced another would have brought its values
+            continue
         base_rows.replace(tx, (table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
         sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
         for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
@@ -93,9 +94,12 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes) -> bytes | Fate:
         if state is None or state.tombstone is None:
             return Fate.DELETED  # it was forgotten or taken back, or never signed
         found = _new_key(workspace, table, key, state.tombstone)
-        if isinstance(found, Fate) or ((state := row_states.get(workspace.tx, table.no, found)) and state.exists):
+        if isinstance(found, Fate):
             return found
-        key = found
+        new_state = row_states.get(workspace.tx, table.no, found)
+        if new_state and new_state.exists:
+            return found
+        key = found  # that key is gone too
     return Fate.UNKNOWN  # the key changes form a circle
 
 
@@ -107,7 +111,10 @@ def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank
     if table.token is None or not table.app.has_moving_key:
         return None
     found = _new_key(workspace, table, key, delete)
-    if isinstance(found, bytes) and not ((stored := store_rows.load(workspace.tx, table, found)) and stored.whole):
+    if isinstance(found, Fate):
+        return None
+    stored = store_rows.load(workspace.tx, table, found)
+    if stored is None or not stored.whole:  # it may have moved again
         found = trace(workspace, table, found)
     return found if isinstance(found, bytes) and key_of(found)[table.token] == key_of(key)[table.token] else None
 
@@ -142,5 +149,5 @@ def _two_before(workspace: Workspace, rank: Rank) -> list[Event] | None:
     if own is None or own.place < 2:
         return []
     events = event_log.latest_below(workspace.tx, workspace.context.sites.number(workspace.tx, site), hlc, 2)
-    places = [mark and mark[:2] for mark in (mark_of(site, each.hlc) for each in events)]
+    places = [mark and (mark.changeset, mark.place) for mark in (mark_of(site, each.hlc) for each in events)]
     return events if places == [(own.changeset, own.place - 1), (own.changeset, own.place - 2)] else None

@@ -39,16 +39,19 @@ class Likeness:
         self._counts = Counter((name, view.get(name)) for view in views for name in table.app.columns)
 
     def is_same_row(self, old: Values, new: Values) -> bool:
-        """Return whether `new` continues `old`, one of the given rows. In doubt it does, unless the key is a count."""
+        """Return whether `new` is a version of `old`, which must be one of the given rows.
+
+        In a tie it is, unless the key has an integer of its own, which may be a position or a reused id.
+        """
         table = self._table.app
         changed = differing(old, new, self._table.app.columns)
         taken = [name for name in changed if self._identifies(name, new.get(name))]  # from other rows
         kept = self.shared(old, new)
-        if kept == len(taken):
+        if kept == len(taken):  # comparing texts is slow, so it only breaks a tie
             kept += sum(self._is_edit(name, old.get(name), new.get(name)) for name in changed if name not in taken)
         referring = {name for each in table.references for name in each.columns}
-        is_count = any(type(old[name]) is int for name in table.key_names if name not in referring)
-        return not changed or kept > len(taken) or (kept == len(taken) and not is_count)
+        has_integer_key = any(type(old[name]) is int for name in table.key_names if name not in referring)
+        return not changed or kept > len(taken) or (kept == len(taken) and not has_integer_key)
 
     def shared(self, known: Values, other: Values) -> int:
         """Count the identifying values of one of the given rows that another has too."""

@@ -15,7 +15,7 @@ carried over by its author, and until then the row has an open conflict.
 
 The columns of a `together` group count as one value.
 
-The author *lists* the values that it has dealt with, as digests in the hidden row's `MERGED` cell, because compaction
+The author marks each value that it has *handled*, with a digest in the hidden row's `MERGED` cell, because compaction
 may remove the other evidence.
 """
 
@@ -78,7 +78,7 @@ class _Side:
         """Return whether some columns have had the other row's values, all at once."""
         if len(group) == 1:
             return self.has_had(group[0], other.base.own.get(group[0]))
-        if is_initial(self._table, other.base.own, group[0]):
+        if is_initial(self._table, other.base.own, group[0]):  # every row starts with the defaults
             return True
         first, *later = self._writes or [self.base.own]
         versions = accumulate(later, or_, initial={**self._defaults, **first})
@@ -86,9 +86,10 @@ class _Side:
 
 
 def shared_cells(table: AppTable, duplicate: BaseRow, written: Values) -> Values:
-    """Return the part of a write to a shown row that its duplicate needs, in order to remain one."""
-    if not duplicate.merged:
+    """Return the part of a write to a shown row that its hidden duplicate needs, in order to remain a duplicate."""
+    if not duplicate.merged:  # without a `merge` rule, the two must stay equal in every column
         return written
+    # Under a rule, only the unique columns count, with the internal cells for their parents and exemptions.
     parents = (each.cell for each in table.references if not table.claimed.isdisjoint(each.columns))
     names = {*table.claimed, *parents, *(each.cell for each in table.undeclared)}
     return {name: value for name, value in written.items() if name in names}
@@ -111,9 +112,9 @@ def find(workspace: Workspace, row: RowId, base: BaseRow) -> RowMerge | None:
 
 
 def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[LocalChange]:
-    """Return the changes that record a conflict for each sum that our duplicate and the shown row began with alike.
+    """Return the changes that record a conflict for each sum that our hidden row and the shown one both began with.
 
-    Such a sum counts once, as a common starting value, although each device may have meant a first increment.
+    If two devices each add a song with `plays = 1`, the merged row has 1, although that may have been two plays.
     """
     tx, table, site = workspace.tx, workspace.tables[row[0]], workspace.context.site
     sums = [name for name, rule in workspace.merge_rules(table).items() if rule is MergeRule.SUM]
@@ -161,14 +162,14 @@ class RowMerge:
 
     @cached_property
     def waiting(self) -> list[str]:
-        """The columns in which the shown row lacks something, and which a user would miss."""
-        names = (name for name in self._unlisted if self._rules.get(name) is not MergeRule.LATEST)
-        return [name for name in names if not self._is_known(name)]
+        """The columns whose hidden value has yet to reach the shown row, and which so keep the conflict open."""
+        names = (name for name in self._unhandled if self._rules.get(name) is not MergeRule.LATEST)
+        return [name for name in names if not self._is_superseded(name)]
 
     @cached_property
-    def own(self) -> list[str]:
+    def own_columns(self) -> list[str]:
         """The columns that this device has yet to deal with."""
-        return [name for name in self._unlisted if self._author(name) == self._workspace.context.site]
+        return [name for name in self._unhandled if self._author(name) == self._workspace.context.site]
 
     @property
     def is_ready(self) -> bool:
@@ -179,31 +180,32 @@ class RowMerge:
         )
 
     def carry_over(self) -> dict[RowId, list[LocalChange]]:
-        """Return the changes that deal with this device's values, by row."""
+        """Return the changes, by row, that copy this device's values to the shown row and mark them as handled."""
         hidden, shown, table = self._hidden, self._shown, self._table
-        names = self._with_groups([name for name in self.own if not self._is_known(name)])
+        names = self._with_groups([name for name in self.own_columns if not self._is_superseded(name)])
         results = {name: self._combined(name) for name in names}
         clashes = [name for name in names if results[name] is CONFLICT]
         cells = {name: each for name, each in results.items() if each is not CONFLICT}
-        # Another row may be using the hidden row's unique values.
-        winners = (name for name in clashes if self._is_later(name) and name not in table.app.claimed)
+        # The later write wins a conflict, except in a unique column, where a third row may have the value.
+        winners = (name for name in clashes if self._hidden_is_later(name) and name not in table.app.claimed)
         cells.update({name: hidden.base.own.get(name) for name in winners})
         # The combined row would be invalid, so keep only conflicts.
         if table.checks.problem({**shown.base.view, **cells}):
             cells, clashes = {}, names
         writes = self._write({name: cells[name] for name in differing(cells, shown.base.own, cells)})
+        # Signing as if the file had not shown the conflicting values makes every device list the conflicts.
         unseen = {**shown.base.values, **dict.fromkeys(clashes)}
         view = FileView(self._workspace, shown.row, shown.stored, unseen, writes)
         for name in clashes:
             ours = Version(hidden.stored.newest([name]), hidden.base.view.get(name))
             view.add_conflict(name, ours, Version(shown.stored.newest([name]), shown.base.view.get(name)), clashes)
         edited = [name for name in cells if name not in clashes]
-        return {shown.row: view.changes(edited), hidden.row: [self._listing(self.own, cells)]}
+        return {shown.row: view.changes(edited), hidden.row: [self._mark_handled(self.own_columns, cells)]}
 
     def choose(self, *, hidden: bool) -> list[LocalChange]:
-        """Return the changes that settle the waiting values as the user wants, without their authors."""
+        """Return the changes for a user's choice: copy the waiting values if `hidden`, and mark them as handled."""
         cells = {name: self._hidden.base.own.get(name) for name in self._with_groups(self.waiting) if hidden}
-        return [*self._write(cells), self._listing(self.waiting, cells)] if self.waiting else []
+        return [*self._write(cells), self._mark_handled(self.waiting, cells)] if self.waiting else []
 
     def delete(self) -> list[LocalChange]:
         """Return the changes that delete the hidden row. Values that the shown one lacked become a conflict."""
@@ -216,28 +218,36 @@ class RowMerge:
         return view.changes()
 
     @cached_property
-    def _listed(self) -> set[bytes]:
+    def _handled_digests(self) -> set[bytes]:
         """The digests of the hidden row's values that have been dealt with."""
         cells = (each for each in self._hidden.history(MERGED) if type(each) is bytes)
         return {cell[at : at + _DIGEST_BYTES] for cell in cells for at in range(0, len(cell), _DIGEST_BYTES)}
 
     @cached_property
-    def _unlisted(self) -> list[str]:
-        """The columns with a value that is neither listed nor the one that the shown row was inserted with."""
-        hidden, shown, names = self._hidden, self._shown, []
-        changed = differing(hidden.base.view, shown.base.view, self._table.app.columns)
-        for name in filter(hidden.stored.values.__contains__, self._table.app.columns):
+    def _unhandled(self) -> list[str]:
+        """The columns in which the hidden row may add something to the shown one, and which are not handled yet."""
+        hidden, columns = self._hidden, self._table.app.columns
+        changed = differing(hidden.base.view, self._shown.base.view, columns)
+        names = []
+        for name in (each for each in columns if each in hidden.stored.values):
             value = hidden.stored.values[name]
-            if self._is_sum(name):  # any amount that it has added counts, even if the two are equal
-                is_new = value != (self._ancestor(name) or 0)
-            elif self._rules.get(name) is MergeRule.LATEST and len(self._group(name)) == 1:
-                is_new = name in changed and (self._is_later(name) or name not in shown.stored.values)
-            else:  # the value that the shown row began with and has left behind is no news
-                is_first = name in changed and same_value(value, shown.history(name)[0])
-                is_new = name in changed and not (is_first and self._is_known(name))
-            if is_new and (self._is_sum(name) or _digest(name, value) not in self._listed):
+            if self._is_sum(name):  # any amount that it has added counts, even if the two rows are equal
+                if value != (self._ancestor(name) or 0):
+                    names.append(name)
+            elif (
+                name in changed
+                and not self._is_obsolete(name, value)
+                and _digest(name, value) not in self._handled_digests
+            ):
                 names.append(name)
         return names
+
+    def _is_obsolete(self, name: str, value: Any) -> bool:
+        """Return whether the hidden row's value can be ignored without marking it as handled."""
+        if self._rules.get(name) is MergeRule.LATEST and len(self._group(name)) == 1:  # only the later write counts
+            return name in self._shown.stored.values and not self._hidden_is_later(name)
+        # The shown row was inserted with this value, and has been edited since.
+        return same_value(value, self._shown.history(name)[0]) and self._is_superseded(name)
 
     def _group(self, name: str) -> list[str]:
         return group_of(self._table, name)
@@ -256,37 +266,40 @@ class RowMerge:
     def _is_sum(self, name: str) -> bool:
         return self._rules.get(name) is MergeRule.SUM and isinstance(self._hidden.stored.values.get(name), int | float)
 
-    def _is_later(self, name: str) -> bool:
+    def _hidden_is_later(self, name: str) -> bool:
         return self._hidden.stored.newest(self._group(name)) > self._shown.stored.newest(self._group(name))
 
-    def _is_known(self, name: str) -> bool:
-        """Return whether the shown row has moved on from the hidden row's value."""
+    def _is_superseded(self, name: str) -> bool:
+        """Return whether the shown row once had the hidden row's value, so that its present one replaces it."""
         if self._is_sum(name) or not self._shown.has_had_version(self._hidden, self._group(name)):
             return False
         # If each row has had the other's value, the later write is a change back, and still counts.
-        return not (self._is_later(name) and self._hidden.has_had_version(self._shown, self._group(name)))
+        return not (self._hidden_is_later(name) and self._hidden.has_had_version(self._shown, self._group(name)))
 
     def _ancestor(self, name: str) -> Any:
-        """Return the last value of the hidden row that the shown one includes, or None."""
+        """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes."""
         history = self._hidden.history(name)
         if self._is_sum(name):  # rows that began with the same amount count it once
             return history[0] if same_value(history[0], self._shown.history(name)[0]) else None
         known = (
-            each for each in history[::-1] if _digest(name, each) in self._listed or self._shown.has_had(name, each)
+            each
+            for each in history[::-1]
+            if _digest(name, each) in self._handled_digests or self._shown.has_had(name, each)
         )
         return next(known, None)
 
     def _combined(self, name: str) -> Any:
-        """Return the value that makes a conflict unnecessary, or CONFLICT."""
-        ours = self._hidden.base.own.get(name)
-        theirs = self._shown.base.own.get(name)
+        """Return the value that the shown row should get in a column, or CONFLICT if the user must choose."""
+        hidden, shown = self._hidden, self._shown
+        hidden_value, shown_value = hidden.base.own.get(name), shown.base.own.get(name)
+        if len(group := self._group(name)) > 1:  # a group is never merged, but may succeed the shown row's version
+            return hidden_value if hidden.has_had_version(shown, group) else CONFLICT
         rule = self._rules.get(name)
-        if len(group := self._group(name)) > 1:
-            return ours if self._hidden.has_had_version(self._shown, group) else CONFLICT
-        is_alone = name not in self._shown.stored.values
-        if rule is MergeRule.LATEST or is_alone or (not self._is_sum(name) and self._hidden.has_had(name, theirs)):
-            return ours
-        return CONFLICT if rule is None else merge_values(rule, self._ancestor(name), ours, theirs)
+        if rule is MergeRule.LATEST or name not in shown.stored.values:
+            return hidden_value  # it is the later value, or this would not be asked; or it is the only one
+        if not self._is_sum(name) and hidden.has_had(name, shown_value):
+            return hidden_value  # it is an edit of the shown value
+        return CONFLICT if rule is None else merge_values(rule, self._ancestor(name), hidden_value, shown_value)
 
     def _write(self, cells: Values) -> list[LocalChange]:
         """Return the writes to the shown row, with the cells' groups and the cells that name their parents."""
@@ -296,7 +309,7 @@ class RowMerge:
         parts = limits.payloads({**cells, **parents}, len(self._shown.row[1])) if cells else ()
         return [table.change(self._shown.stored.values, part) for part in parts]
 
-    def _listing(self, names: Collection[str], written: Values) -> LocalChange:
+    def _mark_handled(self, names: Collection[str], written: Values) -> LocalChange:
         """Return the write to the hidden row that marks its values in `names` as dealt with.
 
         A sum is reset to its starting value instead, because late edits may add to it. `written` has the cells that the
@@ -304,10 +317,10 @@ class RowMerge:
         """
         values = self._hidden.stored.values
         digests = {name: _digest(name, values.get(name)) for name in self._table.app.columns}
-        listed = b"".join(each for name, each in digests.items() if name in names or each in self._listed)
+        handled = b"".join(each for name, each in digests.items() if name in names or each in self._handled_digests)
         sums = {name: self._ancestor(name) or 0 for name in names if self._is_sum(name)}
         claimed = {name: values[name] for name in written if name in self._table.app.claimed}
-        return replace(self._table.change(values, {**claimed, **sums, MERGED: listed}), view=View(edits=[*sums]))
+        return replace(self._table.change(values, {**claimed, **sums, MERGED: handled}), view=View(edits=[*sums]))
 
 
 def _digest(name: str, value: Any) -> bytes:

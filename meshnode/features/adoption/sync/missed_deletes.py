@@ -43,6 +43,7 @@ def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
     is_own = rank[SITE_OF_RANK] == workspace.context.site  # then it needed no checkout to be in the file
     if store_rows.written_ms(rank) > (gap.noticed_ms if is_own else gap.synced_ms):
         return False
+    # Whatever its date, it must also have reached this device's log before the gap, if that position is known.
     return gap.position is None or all(each < gap.position for each in event_log.positions_of(workspace.tx, [rank]))
 
 

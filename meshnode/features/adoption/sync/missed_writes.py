@@ -33,13 +33,14 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
         return {}
     heads = HeadReader(tx, context.sites, replicated, periods(context, tx)).of_history(row[1], old.state)
     # Each concurrent delete of the old key, with the key to which it moved the row, if it is a move.
-    heirs = {each: key_changes.renumbered(workspace, table, row[1], each.rank) for each in heads.heads(None)}
-    key = next((key for each, key in heirs.items() if key and each.site != context.site and each.claims), None)
+    new_keys = {each: key_changes.renumbered(workspace, table, row[1], each.rank) for each in heads.heads(None)}
+    # Only a move with ancestry (`claims`) shows which writes it has missed.
+    key = next((key for each, key in new_keys.items() if key and each.site != context.site and each.claims), None)
     new = None if key is None else store_rows.load(tx, table, key)
     if key is None or new is None or not new.whole:
         return {}
     move = _Move(workspace, row, heads, old, new)
-    delete = next((each for each in heirs if each.site == context.site and not heirs[each]), None)
+    delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
     return {row: changes, (table.no, key): []} if changes else {}  # the empty entry has the new key decided again
 
@@ -54,34 +55,37 @@ class _Move:
         self._old = old
         self._new = new
         self._table, self._site = workspace.tables[row[0]], workspace.context.site
-        self._cells = {each.rank: each.columns or {} for each in whole_rows.history(workspace.tx, *row)}
+        self._payloads = {each.rank: each.columns or {} for each in whole_rows.history(workspace.tx, *row)}
 
     def repeat_edits(self) -> list[LocalChange]:
         """Return this device's missed edits as writes to the new key, or none if a value is unavailable."""
         table, new = self._table, self._new
-        edits = {name: each for name in self._heads.columns for each in self._edits(name) if each.site == self._site}
-        marks = [each for each in self._edits(KEY_ONLY) if each.site == self._site]  # they have only internal cells
-        edits.pop(KEY_ONLY, None)
-        if (
-            not (edits or marks)
-            or not edits.keys() <= table.app.columns.keys()
-            or not all(e.is_logged for e in edits.values())
-        ):
+        edits = {name: each for name in self._heads.columns if name != KEY_ONLY for each in self._own_edits(name)}
+        repeated = [*edits.values(), *self._own_edits(KEY_ONLY)]  # the latter wrote only internal cells
+        are_available = all(name in table.app.columns and each.is_logged for name, each in edits.items())
+        if not repeated or not are_available:
             return []
-        cells: Values = {name: self._cells[each.rank][name] for name, each in edits.items()}
-        if LargeValue in map(type, cells.values()):
+        cells: Values = {name: self._payloads[each.rank][name] for name, each in edits.items()}
+        if LargeValue in map(type, cells.values()):  # its content is not on this device
             return []
+        # Overwriting a value that the edit had not seen must still be a conflict.
         unseen = [name for name in differing(cells, new.values, cells) if not self._has_seen(edits[name], name)]
-        # Take along the internal cells of those edits: parents, merged values and exemptions.
-        for reference in table.app.references:
-            for name in edits.keys() & reference.columns:
-                cells[reference.cell] = self._cells[edits[name].rank].get(reference.cell)
-        repeated = [*edits.values(), *marks]
-        for name in (MERGED, *(each.cell for each in table.app.undeclared)):
-            cells.update((name, found[name]) for each in repeated if name in (found := self._cells.get(each.rank, {})))
+        cells.update(self._internal_cells(edits, repeated))
         key, view = table.encode_key(new.values), View(stale=dict.fromkeys(unseen))
         writes = [replace(table.change(new.values, part), view=view) for part in limits.payloads(cells, len(key))]
         return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
+
+    def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:
+        """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""
+        cells = {}
+        for reference in self._table.app.references:
+            for name in edits.keys() & reference.columns:
+                cells[reference.cell] = self._payloads[edits[name].rank].get(reference.cell)
+        for name in (MERGED, *(rule.cell for rule in self._table.app.undeclared)):
+            for write in repeated:
+                if name in self._payloads.get(write.rank, {}):
+                    cells[name] = self._payloads[write.rank][name]
+        return cells
 
     def repeat_delete(self, delete: Write) -> list[LocalChange]:
         """Return the changes that delete the new key too. Values that the first delete missed become conflicts."""
@@ -89,17 +93,23 @@ class _Move:
         change = replace(self._table.change(self._new.values, None), view=View(stale=dict.fromkeys(unseen)))
         return [self._delete_again([]), change]
 
-    def _edits(self, name: str) -> list[Write]:
-        return [each for each in self._heads.heads(name) if each.kind is Kind.UPSERT and name in each.cells]
+    def _own_edits(self, name: str) -> list[Write]:
+        """Return this device's edits of a column of the old key that no later write has knowingly replaced."""
+        own = (each for each in self._heads.heads(name) if each.site == self._site)
+        return [each for each in own if each.kind is Kind.UPSERT and name in each.cells]
 
     def _has_seen(self, write: Write, name: str) -> bool:
         """Return whether a write to the old key replaced the value that the new key has."""
         included, values = write.included(name), self._new.values
-        seen = (cells[name] for rank, cells in self._cells.items() if name in cells and rank in included)
+        seen = (cells[name] for rank, cells in self._payloads.items() if name in cells and rank in included)
         return name not in values or any(same_value(values[name], each) for each in seen)
 
     def _delete_again(self, repeated: Iterable[Write]) -> LocalChange:
-        """Return a delete of the old key that includes the move and these edits, so that they are repeated once."""
+        """Return another delete of the old key, which replaces the `repeated` edits so that none is repeated twice.
+
+        It ends their conflicts with the move. It declares all other edits unseen, so that their authors still repeat
+        them.
+        """
         ranks = {each.rank for each in repeated}
         found = conflict_store.derived(self._workspace.tx, *self._row)
         settled = frozenset(

@@ -28,12 +28,15 @@ from meshnode.store.tables.pending_rows import RowId
 
 
 def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
-    """Return the cells that make a row of `table` refer to a parent."""
+    """Return the cells that make a row of `table` refer to a parent.
+
+    They are the foreign key's columns, and an internal cell with the *token* that tells apart parents with one id.
+    """
     cells = dict(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
     column = workspace.parent_table(reference).token if reference.target.is_key else None
     token = None if column is None else parent[column]
     cells[reference.cell] = references.encode(reference, cells, token)
-    if table.token is not None and reference is table.owner:
+    if table.token is not None and reference is table.owner:  # a one-to-one child has that token in its own key
         cells[table.token] = token or 0
     return cells
 
@@ -76,7 +79,7 @@ class _Mover:
 
     def changes(self) -> dict[RowId, list[LocalChange]]:
         """Return the writes by row, and add the moves that are impossible to `problems`."""
-        self._follow()
+        self._add_children()
         changes: dict[RowId, list[LocalChange]] = {}
         for row, cells in self._cells.items():
             table, stored = self._workspace.tables[row[0]], self._load(row)
@@ -84,7 +87,7 @@ class _Mover:
                 continue
             values = {**stored.values, **cells}
             moved = (row[0], table.encode_key(values))
-            if moved == row:
+            if moved == row:  # the key stays, so an update is enough
                 changes[row] = [table.change(values, cells_of(table, cells))]
             elif moved in changes or moved in self._cells:
                 self._refuse(row, "another row has the new one")
@@ -92,24 +95,25 @@ class _Mover:
                 delete = table.change(stored.values, None)
                 writes = self._write_whole(row, stored, moved, values)
                 changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
-                changes[moved] = []
+                changes[moved] = []  # reserves the new key, and tells the caller that it changes too
         return changes
 
-    def _follow(self) -> None:
+    def _add_children(self) -> None:
         """Add the cells of the children, and of theirs if a child's key includes its parent's."""
         workspace, todo = self._workspace, deque(self._cells)
         followed: Counter[RowId] = Counter()
         while todo:
-            if (stored := self._load(row := todo.popleft())) is None:
+            row = todo.popleft()
+            if (stored := self._load(row)) is None:
                 continue
             values = {**stored.values, **self._cells[row]}
             for child, reference in _children(workspace, row, stored.values, values):
                 table = workspace.tables[child[0]]
                 cells = pointing_to(workspace, table, reference, values)
-                had = self._cells.setdefault(child, {})
+                planned = self._cells.setdefault(child, {})
                 self.causes.setdefault(child, self.causes[row])
-                if not cells.items() <= had.items():
-                    had.update(cells)
+                if not cells.items() <= planned.items():
+                    planned.update(cells)
                     followed[child] += 1
                     if followed[child] > len(table.cells):  # two references keep overwriting a column that they share
                         self._refuse(child, "its references disagree")
@@ -154,7 +158,11 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     if any(each.status is Status.OPEN for each in conflict_store.watched(workspace.tx, *row)):
         return True
     found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
-    return any(each.status is not Status.OPEN if each.active else each.status is Status.OPEN for each in found)
+    for conflict in found:
+        is_open, hides_row = conflict.status is Status.OPEN, conflict.active
+        if (is_open and not hides_row) or (hides_row and not is_open):
+            return True
+    return False
 
 
 def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:

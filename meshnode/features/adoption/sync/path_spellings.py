@@ -23,20 +23,20 @@ def as_in_base(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRow
     """Return a row of the file, with its unchanged paths spelled as they were when it was last synced."""
     if not table.app.paths:
         return row
-    claims = (table.app.uniques[0].claim(table.app.key_of(key)) for key in _keys(table, row))
+    claims = (table.app.uniques[0].claim(table.app.key_of(key)) for key in _key_spellings(table, row))
     found = (base_rows.holder(workspace.tx, table.no, claim) for claim in claims)
-    return _like(workspace, table, row, (each[1].view for each in found if each))
+    return _respell(workspace, table, row, (each[1].view for each in found if each))
 
 
 def as_in_store(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRow:
     """Return a row of a new or restored file, with its unchanged paths spelled as the store has them."""
     if not table.app.paths:
         return row
-    keys = _keys(table, row)
+    keys = _key_spellings(table, row)
     if table.token is not None:
         keys = [each for key in keys for each in table.keys_like(workspace.tx, key)]
     found = (store_rows.load(workspace.tx, table, table.encode_key(key)) for key in keys)
-    return _like(workspace, table, row, (each.values for each in found if each and each.whole))
+    return _respell(workspace, table, row, (each.values for each in found if each and each.whole))
 
 
 def make_relative(workspace: Workspace, table: BoundTable, rows: Sequence[FileRow]) -> None:
@@ -51,25 +51,29 @@ def make_relative(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
             capture.read([row])
 
 
-def _keys(table: BoundTable, row: FileRow) -> list[Values]:
+def _key_spellings(table: BoundTable, row: FileRow) -> list[Values]:
     """Return each spelling, relative or absolute, that the mesh may have for a row's key."""
     app = table.app
     return app.paths.spellings(app.named(row.key), app.key_names) if limits.is_valid_key(row.key) else []
 
 
-def _like(workspace: Workspace, table: BoundTable, row: FileRow, versions: Iterator[Values]) -> FileRow:
-    """Spell a row's paths as its first known version does, and new references as their parents do."""
-    app = table.app
+def _respell(workspace: Workspace, table: BoundTable, row: FileRow, versions: Iterator[Values]) -> FileRow:
+    """Spell a row's paths as the first of its synced `versions` does, or else as its parents do.
+
+    Under the root /music, the file's /music/a.mp3 reads as a.mp3. If the mesh has it as /music/a.mp3, that is kept.
+    """
+    app, path_columns = table.app, table.app.paths.roots.keys()
     read = row.values or app.named(row.key)
-    models = [
-        dict(zip(each.columns, map(parent.view.get, each.parent_columns), strict=True))
-        for each in app.references
-        if app.paths.roots.keys() & each.columns and (parent := workspace.shown_parent(each, read))
-    ]
+    spellings = []  # later ones take precedence
+    for reference in app.references:
+        if path_columns & reference.columns and (parent := workspace.shown_parent(reference, read)):
+            parent_values = map(parent.view.get, reference.parent_columns)
+            spellings.append(dict(zip(reference.columns, parent_values, strict=True)))
+    spellings.append(next(versions, {}))
     values = dict(read)
-    for model in (*models, next(versions, {})):
-        same = app.paths.as_read(model)
-        values.update(
-            {name: model[name] for name in app.paths.roots.keys() & read & same.keys() if same[name] == read[name]}
-        )
+    for spelling in spellings:
+        normalized = app.paths.as_read(spelling)
+        for name in path_columns & read & normalized.keys():
+            if normalized[name] == read[name]:
+                values[name] = spelling[name]
     return FileRow(app.key_of(values), row.values and values, row.note)

@@ -42,7 +42,7 @@ def plan(
     """Return the new numbers of this device's rows, by key, given some hidden rows and those that cannot move."""
     by_series, numbers = defaultdict(list), dict[bytes, int]()
     for base in hidden.values():
-        if _competes(table, rule, base) and type(base.view.get(rule.counter)) is int and rule.claim_in(base.claims):
+        if _needs_number(table, rule, base) and type(base.view.get(rule.counter)) is int and rule.claim_in(base.claims):
             # With the counter set to 0, all rows of a series have the same claim.
             by_series[rule.claim_in(table.checks.claims({**base.view, rule.counter: 0}))].append(base.view)
     for views in by_series.values():
@@ -69,8 +69,11 @@ def next_free_number(workspace: Workspace, table: BoundTable, base: BaseRow) -> 
     return {}
 
 
-def _competes(table: BoundTable, rule: Rule, base: BaseRow) -> bool:
-    """Return whether a hidden row needs a number. An orphan needs only an id: its parent may yet move it elsewhere."""
+def _needs_number(table: BoundTable, rule: Rule, base: BaseRow) -> bool:
+    """Return whether a hidden row needs a new number under this rule.
+
+    A row that lacks its parent needs only an id. Any other number may belong to another series once the parent moves.
+    """
     is_id = rule.is_key and table.is_numbered
     return base.hidden in (Hidden.SAME_ID, Hidden.UNIQUE) or (base.hidden is Hidden.ORPHAN and is_id)
 
@@ -109,13 +112,13 @@ class _Series:
     def _visit(self, number: int) -> _Claimant | None:
         """Queue the rows that leave a number, and return the one that takes it."""
         holder = next(iter(self._rows(number, Role.HOLDER)), None)
-        if holder is None:
+        if holder is None:  # it goes to the first in line over all authors
             first = min(filter(None, self._queues.values()), key=lambda queue: queue[0], default=None)
             return first.popleft() if first and self.is_free(number) else None
         losers = self._rows(number, Role.RIVAL)
         queue = self._queues[holder.author]
         taker = None
-        if queue and self._makes_way(holder, queue[0], losers):
+        if queue and self._gives_up_number(holder, queue[0], losers):
             taker = queue.popleft()
             queue.append(holder)
         for loser in losers:
@@ -123,8 +126,11 @@ class _Series:
                 self._queues[loser.author].append(loser)
         return taker
 
-    def _makes_way(self, holder: _Claimant, earlier: _Claimant, losers: list[_Claimant]) -> bool:
-        """Return whether a row gives its number to an earlier one by its author, which must be able to keep it."""
+    def _gives_up_number(self, holder: _Claimant, earlier: _Claimant, losers: list[_Claimant]) -> bool:
+        """Return whether `holder` should pass its number to `earlier`, a queued row by the same author.
+
+        If an author's invoice 7 has lost its number, its invoice 8 moves up too, so that the two stay in order.
+        """
         token = self._token
         # In a clash over an id the lower token wins, so a younger row would only lose the number again.
         can_keep = all(token and earlier.base.values[token] < each.base.values[token] for each in losers)
@@ -136,7 +142,9 @@ class _Series:
         claim = rule.claim_in(table.checks.claims({**self._example, rule.counter: number}))
         found = base_rows.rows_with(self._tx, table.no, claim, role)
         return sorted(
-            self._claimant(number, key, base) for key, base in found if not base.hidden or _competes(table, rule, base)
+            self._claimant(number, key, base)
+            for key, base in found
+            if not base.hidden or _needs_number(table, rule, base)
         )
 
     def _claimant(self, number: int, key: bytes, base: BaseRow) -> _Claimant:
@@ -150,14 +158,14 @@ class _Series:
         return _Claimant(number, store_rows.written_ms(rank), key, rank[SITE_OF_RANK], base)
 
     def _is_reserved(self, number: int) -> bool:
-        """Return whether an id belongs to a row still to be shown, or to a deleted one that may still be named."""
+        """Return whether an id must not be given out, although no shown or hidden row of the file has it."""
         table, key = self._table, {self._rule.counter: number}
-        for token, state in (
-            token_keys.rows_with_key(self._tx, table.no, key) if self._token and table.is_numbered else ()
-        ):
-            encoded = table.encode_key({**key, table.key_names[-1]: token})
+        if not (self._token and table.is_numbered):  # the number is not an id
+            return False
+        for token, state in token_keys.rows_with_key(self._tx, table.no, key):
+            encoded = table.encode_key({**key, self._token: token})
             if state.exists and base_rows.get(self._tx, (table.no, encoded)) is None:
-                return True
-            if not state.exists and not isinstance(key_changes.trace(self._workspace, table, encoded), bytes):
-                return True
+                return True  # its row has arrived, and is not checked out yet
+            if not state.exists and isinstance(key_changes.trace(self._workspace, table, encoded), key_changes.Fate):
+                return True  # its row was deleted rather than moved, so references to it may remain
         return False

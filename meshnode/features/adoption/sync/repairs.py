@@ -90,25 +90,29 @@ class Repairs:
         """Return the next changes to sign, by row, given the rows that have been decided since the last call."""
         self._unexamined += decided
         verdicts = {row: self._verdicts[row] for row in self._unexamined if row in self._verdicts}
-        # Each on its own, because other repairs might write to the old keys.
+        # Each of these is signed on its own, because other repairs might write to the old keys.
         changes = (
             self._repeat_missed(decided) or self._move(verdicts) or self._renumber(verdicts) or self._merge(verdicts)
         )
-        if not changes:
-            for row, verdict in verdicts.items():
-                base = verdict.base
-                if base.hidden is Hidden.ORPHAN:
-                    self._restore_parents(row, base, verdict.missing)
-                if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:
-                    self._changes.update(merged_rows.delete_remainder(self._workspace, row))
-                if base.hidden is Hidden.DUPLICATE:
-                    self._list_equal_sums(row, base)
-                if base.problem:
-                    self._make_valid(row, base)
-                self._finish_rename(row)
-                self._overrule_defaults(row)
-            changes, self._changes, self._unexamined = self._changes, {}, []
-            self._repaired.update(changes)
+        return changes or self._repair_in_place(verdicts)
+
+    def _repair_in_place(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
+        """Return the repairs that change no key. Each step adds its own to `_changes`."""
+        for row, verdict in verdicts.items():
+            base = verdict.base
+            if base.hidden is Hidden.ORPHAN:
+                self._restore_parents(row, base, verdict.missing)
+            if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:
+                self._changes.update(merged_rows.delete_remainder(self._workspace, row))
+            if base.hidden is Hidden.DUPLICATE:
+                self._list_equal_sums(row, base)
+            if base.problem:
+                self._make_valid(row, base)
+            self._finish_rename(row)
+            self._overrule_defaults(row)
+        changes, self._changes = self._changes, {}
+        self._unexamined = []
+        self._repaired.update(changes)
         return changes
 
     def _repeat_missed(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
@@ -129,7 +133,7 @@ class Repairs:
         renamed = self._renamed(verdicts) if any(each.unmet for each in verdicts.values()) else {}
         for row, (base, unmet) in verdicts.items():
             for reference in unmet:
-                if cells := self._follow(row, base, reference, renamed):
+                if cells := self._follow_parent(row, base, reference, renamed):
                     wanted.setdefault(row, {}).update(cells)
         for row, new_id in self._new_ids(verdicts):
             column = workspace.tables[row[0]].key_names[0]
@@ -177,39 +181,46 @@ class Repairs:
         return {}
 
     def _merge(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
-        """Return the changes that carry over this device's values, from at most one row into each."""
+        """Return the changes that copy this device's values from hidden duplicates to the rows shown instead."""
         changes: dict[RowId, list[LocalChange]] = {}
         for row, (base, _) in verdicts.items():
-            is_due = base.merged and row not in self._merged and (row[0], base.rival) not in changes
-            if is_due and (merged := merged_rows.find(self._workspace, row, base)) and merged.own:
-                if not merged.is_ready:
-                    self.postponed.add(row)
-                elif self._can_repair(row, None):
-                    self._merged.add(row)
-                    changes.update(merged.carry_over())
+            if not base.merged or row in self._merged:
+                continue
+            if (row[0], base.rival) in changes:  # a second duplicate must start from the result of the first
+                continue
+            merge = merged_rows.find(self._workspace, row, base)
+            if merge is None or not merge.own_columns:
+                continue
+            if not merge.is_ready:
+                self.postponed.add(row)
+            elif self._can_repair(row, None):
+                self._merged.add(row)
+                changes.update(merge.carry_over())
         return changes
 
     def _renamed(self, verdicts: Mapping[RowId, Verdict]) -> dict[tuple[int, bytes], Values]:
         """Return the rows whose unique values this checkout changes, by table and old value, for children to follow."""
-        return {
-            (row[0], claim): new.own
-            for row, (new, _) in verdicts.items()
-            if (old := self._before[row]) and not (old.hidden or old.mapped or new.hidden in UNFIT)
-            for claim in set(old.claims) - {*new.claims, *new.aliases}
-        }
+        renamed = {}
+        for row, (new, _) in verdicts.items():
+            old = self._before[row]
+            # Count only edits: the file showed the mesh's own value, and the new version is valid.
+            if old and not (old.hidden or old.mapped or new.hidden in UNFIT):
+                for claim in set(old.claims) - {*new.claims, *new.aliases}:
+                    renamed[row[0], claim] = new.own
+        return renamed
 
-    def _follow(
+    def _follow_parent(
         self, row: RowId, base: BaseRow, reference: Reference, renamed: Mapping[tuple[int, bytes], Values]
     ) -> Values:
         """Return the cells that lead to a parent's new key, if this device made the row refer to the old one."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
-        if (row, reference.cell) in self._followed:
+        if (row, reference.cell) in self._followed:  # following swapped keys would never end
             return {}
         claim = reference.target.claim(reference.wanted(base.own)) or b""
         parent = renamed.get((workspace.parent_table(reference).no, claim)) or moved_parent(workspace, reference, base)
         if parent is None or None in map(parent.get, reference.parent_columns):
             return {}
-        if not self._wrote(row, reference) or not self._can_repair(row, None):
+        if not self._wrote_reference(row, reference) or not self._can_repair(row, None):
             return {}
         self._followed.add((row, reference.cell))
         return moves.pointing_to(workspace, table, reference, parent)
@@ -224,7 +235,7 @@ class Repairs:
             rows = [(table_no, key) for key in found if self._can_repair((table_no, key), None)]
             yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
-    def _wrote(self, row: RowId, reference: Reference) -> bool:
+    def _wrote_reference(self, row: RowId, reference: Reference) -> bool:
         """Return whether this device made the latest write to a row's foreign key."""
         return self._rank_of(row, reference)[SITE_OF_RANK] == self._workspace.context.site
 
@@ -264,14 +275,14 @@ class Repairs:
             key = parent_key(workspace, reference, base.own)
             parent = None if key is None else store_rows.load(workspace.tx, table, key)
             if key is None or parent is None or parent.whole or parent.state.tombstone is None:
-                continue
+                continue  # it is hidden or has not arrived, rather than deleted
             tombstone, parent_row = parent.state.tombstone, (table.no, key)
             if parent_row in self._repaired or parent_row in self._changes:
                 continue
-            if tombstone[SITE_OF_RANK] == site or not self._wrote(row, reference):
-                continue
+            if tombstone[SITE_OF_RANK] == site or not self._wrote_reference(row, reference):
+                continue  # a device repairs only its own references, and never undoes its own delete
             if self._was_restored(parent_row, self._rank_of(row, reference)):
-                continue
+                continue  # a user has deleted it again
             if moved_parent(workspace, reference, base):  # the row could not follow; the old key would be a second copy
                 continue
             if not self._can_repair(row, (table.no, tombstone)):
@@ -281,21 +292,25 @@ class Repairs:
             except MissingValuesError:
                 self.postponed.add(row)
             else:
-                self._changes[parent_row] = self._against_delete(parent_row, parent, tombstone, changes)
+                self._changes[parent_row] = self._conflict_with_delete(parent_row, parent, tombstone, changes)
 
     def _was_restored(self, parent: RowId, since: Rank) -> bool:
         """Return whether a deleted row has come back since a write. Its next delete may be a user's answer to that."""
         later = (event for _, event in event_log.of_row(self._workspace.tx, *parent) if event.rank > since)
+        # A restore is a delete, which has no columns, followed by a write from the same device.
         return any(one.columns is None and two.columns and one.site == two.site for one, two in pairwise(later))
 
-    def _against_delete(
+    def _conflict_with_delete(
         self, row: RowId, stored: StoreRow, delete: Rank, changes: list[LocalChange]
     ) -> list[LocalChange]:
         """Make a restored row conflict with its delete: on every device if ancestry allows, or else on this one."""
         workspace, now_ms = self._workspace, self._workspace.now_ms
         cells = without_internal({name: value for each in changes for name, value in (each.columns or {}).items()})
-        unlisted = workspace.latest_columns(workspace.tables[row[0]])
-        cleared = {name: value for name, value in cells.items() if name not in stored.values and name not in unlisted}
+        # Declaring the cells that the delete cleared as `stale` makes the write concurrent with that delete.
+        conflict_free = workspace.latest_columns(workspace.tables[row[0]])
+        cleared = {
+            name: value for name, value in cells.items() if name not in stored.values and name not in conflict_free
+        }
         is_shared = bool(cleared) and derives_conflict_with(workspace.context, workspace.tx, delete)
         # A shared conflict loses the cells that are written later, so a closed record keeps all that came back.
         detail = Detail(VALUE, Version.local(workspace.context.site, now_ms, cells), Version(delete, None))
@@ -305,7 +320,10 @@ class Repairs:
         return [replace(each, view=View(stale=cleared)) for each in changes] if is_shared else changes
 
     def _keep_losing_edits(self, row: RowId, restored: Values) -> None:
-        """Keep the edits that a restored row lacks. Without ancestry, writing it ends their conflict."""
+        """Record a conflict for each edit that lost to the row's delete, and that the restored row lacks.
+
+        Writing the row ends the conflict between that edit and the delete, unless it is `derived` from ancestry.
+        """
         tx, sites = self._workspace.tx, self._workspace.context.sites
         for each in conflict_store.watched(tx, *row):
             if each.derived or each.column is not None or each.status is not Status.OPEN:
@@ -355,10 +373,9 @@ class Repairs:
         """
         context, ready = self._workspace.context, may_write(self._workspace.context)
         if ready and cause is not None:
-            group = watermarks.load(
-                self._workspace.tx, context.sites.number(self._workspace.tx, cause[1][SITE_OF_RANK]), cause[0]
-            )
-            ready = group is not None and group.reached >= hlc_of_rank(cause[1])
+            tx, (table_no, delete) = self._workspace.tx, cause
+            received = watermarks.load(tx, context.sites.number(tx, delete[SITE_OF_RANK]), table_no)
+            ready = received is not None and received.reached >= hlc_of_rank(delete)
         if not ready:
             self.postponed.add(row)
         return ready
@@ -393,7 +410,8 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
     # Write all that the CHECKs read, so that two concurrent repairs cannot combine into another invalid row.
     names = [name for name in table.app.columns if name in table.app.checked]
     if table.checks.problem({**stored, **base.kept, **{name: base.own.get(name) for name in names}}):
-        names += [name for name in changed if name not in names]
+        names += [name for name in changed if name not in names]  # something else fails, such as NOT NULL
+    # A foreign key is always written with the internal cell that identifies its parent.
     names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
     return {name: base.own.get(name) for name in names if not limits.value_problem(base.own.get(name))}
 
@@ -459,6 +477,4 @@ def restore_row(
         raise MissingValuesError(
             f"a large value of this row of table {table.app.name!r} has not arrived: try again after `meshnode wait`"
         )
-    return create_row(
-        workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values}
-    )
+    return create_row(workspace, table, stored, stored.values, moves.cells_of(table, values))

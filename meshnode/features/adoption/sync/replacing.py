@@ -34,7 +34,7 @@ class Replacer:
         self._differs = False
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
-        """Give each row a base. Those that must change go first and together, so that they are in no other's way."""
+        """Give each row a base. Queue those that the mesh lacks first, so that their unique values block no new row."""
         tx, table = workspace.tx, self._table
         for values in (row.values for row in rows if row.values and is_trackable(workspace, table, row)):
             key, is_equal = self._find(workspace, values)
@@ -59,7 +59,7 @@ class Replacer:
         """Return a row's replicated key, and whether the store has the same values under it."""
         tx, table = workspace.tx, self._table
         keys = [mesh_key(workspace, table, values)]
-        if table.has_own_token:
+        if table.has_own_token:  # try each stored row with this id, and fall back on a key that none has
             keys = [*table.keys_like(tx, keys[0]), {**keys[0], table.key_names[-1]: _NO_SUCH_ROW}]
         for key in keys:
             stored = store_rows.load(tx, table, table.encode_key(key))

@@ -36,6 +36,7 @@ class SigningPage:
                 self._uncontested.update((table_no, key) for key in keys)
 
     def _load(self, queue: Queue, max_rows: int, max_bytes: int) -> None:
+        """Read the queue's oldest rows and their bases, until either limit is reached."""
         workspace = self._workspace
         sql = (
             "SELECT at_ms, table_no, key, row FROM meshnode_unsigned INDEXED BY meshnode_unsigned_order"  # noqa: S608
@@ -50,7 +51,10 @@ class SigningPage:
                     break
 
     def base(self, row: RowId) -> BaseRow | None:
-        """Return the base of any row, and bring those of its possible parents up to date in the store."""
+        """Return the base of any row.
+
+        Signing looks up a row's parents in the store, so this first flushes if they, or the row itself, may be unsaved.
+        """
         workspace = self._workspace
         parents = (workspace.parent_table(each).no for each in workspace.tables[row[0]].app.references)
         if row in self._unflushed.get(row[0], ()) or not self._unflushed.keys().isdisjoint(parents):

@@ -58,7 +58,10 @@ def has_edited_dropped(table: BoundTable, stored: StoreRow, site: bytes, since: 
 
 
 def needs_order(table: BoundTable) -> bool:
-    """Return whether two rows with one unique value are ranked by when they got it, rather than by their age."""
+    """Return whether a table's base rows must record when they got their unique values, to decide clashes.
+
+    They need not if the key has a token, which gives a row's age, and all other clashes merge into the older row.
+    """
     return not table.token or any(each not in table.app.merges for each in table.app.uniques[1:])
 
 
@@ -86,31 +89,34 @@ def load(tx: Tx, table: BoundTable, key: bytes) -> StoreRow | None:
 
 
 def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, StoreRow]:
-    """Return those of these rows for which the store has an event."""
+    """Return those of these rows for which the store has an event. A deleted row has only its key for values."""
     rows, key_names = {}, set(table.key_names)
     for encoded, (state, _) in row_states.load(tx, table.no, keys).items():
         key: Any = cbor.load_untrusted(encoded)  # validated when it was stored
         if key.keys() == key_names:  # otherwise it is left from an earlier primary key
             rows[encoded] = StoreRow(state, key, whole=False)
-    live = [(encoded, *map(row.values.get, table.key_names)) for encoded, row in rows.items() if row.state.exists]
-    for values, parameters in bulk.values_lists(live):
-        for encoded, *cells in tx.execute(_select_all(table.text, table.cells, table.key_names, values), parameters):
-            state, key = rows[encoded].state, rows[encoded].values
-            key.update({name: cell for name, cell in zip(table.cells, cells, strict=True) if name in state.columns})
-            # An edit may write every column, but must not leave a renumbered row under two keys.
+    existing = [(encoded, *map(row.values.get, table.key_names)) for encoded, row in rows.items() if row.state.exists]
+    for clause, parameters in bulk.values_lists(existing):
+        for encoded, *cells in tx.execute(_select_all(table.text, table.cells, table.key_names, clause), parameters):
+            state, values = rows[encoded].state, rows[encoded].values
+            values.update({name: cell for name, cell in zip(table.cells, cells, strict=True) if name in state.columns})
+            # After a delete, a row is whole again if it was inserted, or every column was written. But a late edit
+            # to a renumbered row's old key does not count, or the row would exist under both keys.
             has_moved = table.app.has_moving_key and _has_moved(tx, (table.no, encoded), state)
             whole = not has_moved and is_whole(state, table.app.columns)
-            rows[encoded] = StoreRow(state, key, whole or was_reinserted(tx, table.no, encoded, state))
+            rows[encoded] = StoreRow(state, values, whole or was_reinserted(tx, table.no, encoded, state))
     return rows
 
 
 def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
-    """Return whether a row's last delete is the repeated one of a key change (profile §4.7)."""
+    """Return whether a row's last delete ended a key change (profile §4.7).
+
+    A key change is three adjacent events of a changeset: delete the old key, write the new one, delete the old again.
+    """
     if state.tombstone is None or not (last := mark_of(state.tombstone[SITE_OF_RANK], hlc_of_rank(state.tombstone))):
         return False
     marks = (mark_of(each.site, each.hlc) for _, each in event_log.of_row(tx, *row) if each.columns is None)
-    # The new key's write lies between the two.
-    return any(each and each[:2] == (last.changeset, last.place - 2) for each in marks)
+    return any(each and each.changeset == last.changeset and each.place == last.place - 2 for each in marks)
 
 
 def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:

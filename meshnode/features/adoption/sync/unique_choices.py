@@ -46,12 +46,14 @@ def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
 
 def is_left_hidden(workspace: Workspace, row: RowId, rival: bytes) -> bool:
     """Return whether a user has chosen the rival, having seen every value of the hidden row."""
-    table, judge = workspace.tables[row[0]], workspace.context.membership.judge
+    table = workspace.tables[row[0]]
     defined = workspace.mesh.table(table.schema, table.name)
     choice = _choice_id(workspace, row, rival) if defined.choices else None
-    return choice is not None and any(
-        judge(site, defined.by_site[site].issued) is None for site in defined.choices.get(choice, ())
-    )
+    if choice is None:
+        return False
+    # It counts only if its device was allowed to write when it published the choice.
+    refusal = workspace.context.membership.judge
+    return any(refusal(site, defined.by_site[site].issued) is None for site in defined.choices.get(choice, ()))
 
 
 def rows_with_new_choice(workspace: Workspace) -> list[RowId]:
@@ -108,6 +110,7 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
     fixed = {*table.app.key_names, *(name for each in table.app.references for name in each.columns)}
 
     def fits(unique: Unique, change: Values) -> bool:
+        """Return whether the changed row is valid, and no other row has or wants its value in this index."""
         values = {**base.view, **cells, **change}
         claim = unique.claim_in(table.checks.claims(values))
         links = [] if claim is None else base_rows.linked(workspace.tx, table.no, claim, Role.HOLDER, Role.RIVAL)

@@ -55,11 +55,13 @@ class FileView:
         self._unseen = dict(self._unseen_by_delete() if self._deletes else self._cleared_unseen())  # ranks by column
         self._lost: Values = {}  # the file's values that lost, by column
 
-    def add_conflict(self, column: str | None, ours: Version, theirs: Version, typed: Iterable[str] = ()) -> None:
-        """Keep both sides of a conflict. `typed` has the columns that the application is known to have written."""
+    def add_conflict(
+        self, column: str | None, ours: Version, theirs: Version, written_by_app: Iterable[str] = ()
+    ) -> None:
+        """Keep both sides of a conflict. `written_by_app` has the columns that are certainly edits."""
         if self._workspace.merge_rules(self._table).get(column or "") is MergeRule.LATEST:
             return
-        if not self._share(column, ours.value, theirs.rank, set(typed)):
+        if not self._share(column, ours.value, theirs.rank, set(written_by_app)):
             file_conflicts.keep_value(self._workspace.tx, self._row, column, ours, theirs, self._workspace.now_ms)
 
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
@@ -67,7 +69,7 @@ class FileView:
         changes = list(self._changes)
         if self._unseen or uncertain or (edited and self._workspace.merge_rules(self._table)):
             view = replace(self._view(self._unseen), edits=edited, uncertain=uncertain)
-            key = self._table.change(self._stored.values, None).key
+            key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
             changes = [replace(each, view=view) if each.key == key else each for each in changes]
             changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
         if self._lost:  # any upsert would bring a deleted row back, so that is deleted again
@@ -87,26 +89,36 @@ class FileView:
         defaults = self._workspace.implied_defaults(self._table)
         return View(stale={name: self._shown.get(name, defaults.get(name) or None) for name in unseen})
 
-    def _share(self, column: str | None, value: Any, rank: Rank, typed: set[str]) -> bool:
-        """Arrange for a conflict to follow from the events, and return whether it will."""
-        state = self._stored.state
+    def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
+        """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success."""
         if not self._can_share(rank):
             return False
-        if column is None and value is None:  # our delete against their edits
+        if column is None and value is None:  # our delete against their edits, which it leaves out already
             return bool(self._unseen) and all(map(self._can_share, self._unseen.values()))
-        if column is None:  # our row against their delete
-            # An upsert by the deleter would make what is left of the row pass for a whole one.
-            is_deleter = state.exists and rank[SITE_OF_RANK] == self._workspace.context.site
-            cells = {name: each for name, each in value.items() if name in typed or self._is_new(name, each)}
-            return rank == state.tombstone and not (self._changes or is_deleter) and self._lose(cells)
-        if rank != state.columns.get(column):  # an event can only leave out the cell's current value
+        if column is None:
+            return self._share_deleted_row(value, rank, written_by_app)
+        if rank != self._stored.state.columns.get(column):  # an event can only leave out the cell's current value
             return False
-        if self._deletes or any(column in (each.columns or ()) for each in self._changes):  # ours wins
+        ours_wins = self._deletes or any(column in (each.columns or ()) for each in self._changes)
+        if ours_wins:
             self._unseen[column] = rank
             return True
-        return (column in typed or self._is_new(column, value)) and self._lose({column: value})
+        return (column in written_by_app or self._is_only_in_file(column, value)) and self._add_lost_values(
+            {column: value}
+        )
 
-    def _lose(self, cells: Values) -> bool:
+    def _share_deleted_row(self, row: Values, delete: Rank, written_by_app: set[str]) -> bool:
+        """Try to sign the edits in the file's row as values that lost to a delete. Return success."""
+        state = self._stored.state
+        if delete != state.tombstone or self._changes:  # it is not the row's last delete, or the file's row has won
+            return False
+        if state.exists and delete[SITE_OF_RANK] == self._workspace.context.site:
+            return False  # an upsert by the deleter would make what is left of the row pass for a whole one
+        return self._add_lost_values(
+            {name: each for name, each in row.items() if name in written_by_app or self._is_only_in_file(name, each)}
+        )
+
+    def _add_lost_values(self, cells: Values) -> bool:
         """Arrange for cells to be signed as lost values. Return False if no event can carry them, or no peer exists."""
         fits = all(fits_reference(lost_name(name)) and not limits.value_problem(each) for name, each in cells.items())
         has_peers = len(self._workspace.context.membership.by_site) > 1
@@ -120,7 +132,7 @@ class FileView:
         context = self._workspace.context
         return may_write(context) and derives_conflict_with(context, self._workspace.tx, rank)
 
-    def _is_new(self, column: str, value: Any) -> bool:
+    def _is_only_in_file(self, column: str, value: Any) -> bool:
         """Return whether only the file has a value. One that the log has too may merely be outdated."""
         logged = ((each.columns or {}).get(column) for each in self._history)
         return value is not None and not any(same_value(value, each) for each in logged)
@@ -130,48 +142,49 @@ class FileView:
         return whole_rows.history(self._workspace.tx, *self._row)
 
     def _cleared_unseen(self) -> Iterator[tuple[str, Rank]]:
-        """Yield the written cells that a delete has cleared since the file showed them. Its key was inserted again."""
+        """Yield the columns being written whose shown value a delete has cleared, each with that delete's rank.
+
+        Another device has deleted the row and inserted it again without them, which the file has not seen.
+        """
         state, renamed = self._stored.state, self._workspace.bindings[self._table.no].renamed
         for name in state.cleared(name for each in self._changes for name in each.columns or ()):
             if state.tombstone and self._shown.get(name) is not None and name not in renamed:
                 yield name, state.tombstone
 
     def _unseen_by_delete(self) -> Iterator[tuple[str, Rank]]:
-        """Yield the cells in which a user's value has never been in the file."""
+        """Yield the column and rank of each user's edit that the file had not shown when it deleted the row."""
         stored = self._stored
         written = (name for name in self._table.app.columns if name in stored.values)
         changed = differing(stored.values, self._shown, list(written))
         cells = {name: (stored.state.columns[name], stored.values[name]) for name in changed}
         conversions = Conversions(self._workspace, self._row, stored)
-        for name, (rank, value) in {**cells, **self._in_later_columns()}.items():
+        for name, (rank, value) in {**cells, **self._edits_in_newer_columns()}.items():
             if not conversions.yields_to_file(name, rank, value, self._shown):
                 yield name, rank
 
-    def _in_later_columns(self) -> dict[str, tuple[Rank, Any]]:
-        """Return the row's values in the columns that the file has yet to get, other than their defaults."""
+    def _edits_in_newer_columns(self) -> dict[str, tuple[Rank, Any]]:
+        """Return the rank and value of each edit in a column that the file will only get with a later migration."""
         workspace, table = self._workspace, self._table
-        had = {*table.app.columns, *workspace.bindings[table.no].once_dropped}
-        defined = (
-            column
-            for each in workspace.mesh.table(table.schema, table.name).by_site.values()
-            for column in each.columns
-        )
-        later = {each.name: each for each in defined if each.name not in had and not is_internal(each.name)}
-        cells = {
+        known = {*table.app.columns, *workspace.bindings[table.no].once_dropped}
+        defaults = {
+            column.name: column.default
+            for definition in workspace.mesh.table(table.schema, table.name).by_site.values()
+            for column in definition.columns
+            if column.name not in known and not is_internal(column.name)
+        }
+        last_writes = {
             name: (event.rank, value)
-            for event in (self._history if later else ())
+            for event in (self._history if defaults else ())
             for name, value in (event.columns or {}).items()
-            if name in later and event.rank > (self._stored.state.tombstone or b"")
+            if name in defaults and event.rank > (self._stored.state.tombstone or b"")
         }
-        provenance = workspace.provenance(table)
-        return {
-            name: (rank, value)
-            for name, (rank, value) in cells.items()
-            if value is not None
-            and not same_value(value, later[name].default)
-            and provenance.order(rank) is not Order.OLDER
-            # A migration that renames a column copies the values that the file does show.
-            if not (
-                provenance.came_with_migration(rank) and any(same_value(value, each) for each in self._shown.values())
-            )
-        }
+        provenance, edits = workspace.provenance(table), {}
+        for name, (rank, value) in last_writes.items():
+            if value is None or same_value(value, defaults[name]):
+                continue
+            if provenance.order(rank) is Order.OLDER:
+                continue  # the column is from an earlier version, and not a later one
+            if provenance.came_with_migration(rank) and any(same_value(value, each) for each in self._shown.values()):
+                continue  # a rename has copied a value that the file does show
+            edits[name] = (rank, value)
+        return edits

@@ -46,7 +46,7 @@ UNFIT: Final = (Hidden.DELETED, Hidden.INCOMPLETE, Hidden.INVALID)
 """The reasons for hiding a row that do not depend on other rows."""
 
 _ATTEMPTS: Final = 8  # every attempt keeps the constraints, so the limit can only leave a row hidden for nothing
-_DEFERRED, _DEMOTED = 1, 2  # a row's `strikes`: its clashes are decided late, or it loses them
+_DEFERRED, _DEMOTED = 1, 2  # a row's `failed_wins`: its clashes are decided late, or it loses them
 
 _Claim: TypeAlias = tuple[int, bytes]
 
@@ -77,11 +77,12 @@ def decide(world: World) -> dict[RowId, Verdict]:
     """Return the verdict on each of the world's rows."""
     rows = _connect(world)
     for _ in range(_ATTEMPTS):
-        usurpers = [row for row in _Attempt(rows).run() if row.strikes < _DEMOTED]
-        if not usurpers:
+        # These won a clash and were then hidden themselves, so the next attempt gives them less precedence.
+        failed_winners = [row for row in _Attempt(rows).run() if row.failed_wins < _DEMOTED]
+        if not failed_winners:
             break
-        for row in usurpers:
-            row.strikes += 1
+        for row in failed_winners:
+            row.failed_wins += 1
     verdicts = {row.id: row.verdict() for row in rows if not row.is_fixed}
     return {row: verdicts.get(row) or Verdict(base, []) for row, base in world.rows.items()}
 
@@ -109,7 +110,7 @@ class _Row:
         self.referred: set[str] = set()  # the columns that rows of its group may refer to
         self.own_claims = base.claims if is_fixed else table.checks.claims(self.own)
         # Over all attempts
-        self.strikes = 0  # how often it won a clash and then did not keep the value
+        self.failed_wins = 0  # how often it won a clash and then did not keep the value
         self.had = set(self.own_claims)  # every claim that it has had
         self.is_disturbed = False  # a clash has hidden it, or its key was mapped
         # In the current attempt
@@ -172,29 +173,32 @@ def _connect(world: World) -> list[_Row]:
     settled = {row: _Row(row, tables[row[0]], base, is_fixed=True) for row, base in world.settled.items()}
     for each in settled.values():
         each.rival = settled.get((each.id[0], each.base.rival or b""))
-    names = _names(world, sorted((*rows, *settled.values()), key=lambda row: row.id))
+    names = _index_by_claim(world, sorted((*rows, *settled.values()), key=lambda row: row.id))
     for row in rows:
         for reference in () if row.is_fixed else row.table.app.references:
-            table = world.tables[reference.parent]
-            wanted = reference.target.claim(reference.wanted(row.own))
-            if wanted is None:
-                continue
-            token = references.decode(reference, row.own)
-            named = [] if token == references.DANGLING else names.get((table.no, wanted), [])
-            if token is not None and table.token is not None and reference.target.is_key:
-                named = _with_token(named, table.token, token)
-            is_optional = token == references.DANGLING or (row.id, reference.cell) in world.optional
-            row.links.append(_Link(reference, (table.no, wanted), named, is_optional))
-            for parent in named:
-                parent.children.append(row)
+            _link(world, row, reference, names)
     return rows
 
 
-def _with_token(rows: list[_Row], column: str, token: object) -> list[_Row]:
-    return [row for row in rows if row.own[column] == token]
+def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Claim, list[_Row]]) -> None:
+    """Connect a row with the possible parents of one foreign key, unless that is null."""
+    table = world.tables[reference.parent]
+    claim = reference.target.claim(reference.wanted(row.own))
+    if claim is None:
+        return
+    # The author has recorded which of the rows with that id it meant, or that there was none.
+    token = references.decode(reference, row.own)
+    is_dangling = token == references.DANGLING
+    parents = [] if is_dangling else by_claim.get((table.no, claim), [])
+    if token is not None and table.token is not None and reference.target.is_key:
+        parents = [each for each in parents if each.own[table.token] == token]
+    is_optional = is_dangling or (row.id, reference.cell) in world.optional
+    row.links.append(_Link(reference, (table.no, claim), parents, is_optional))
+    for parent in parents:
+        parent.children.append(row)
 
 
-def _names(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Row]]:
+def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Row]]:
     """Index rows by the values through which the group can refer to them."""
     targets = defaultdict(set)
     for table in world.tables.values():
@@ -202,7 +206,7 @@ def _names(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Row]]:
             targets[world.tables[reference.parent].no].add(reference.target)
     names = defaultdict(list)
     for row in rows:
-        # `put` may name a parent as the file shows it. Within the group, that is not known yet.
+        # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
         versions = (row.own, row.view) if row.mapped and row.id[0] not in world.group else (row.own,)
         for target in targets[row.id[0]] if row.hidden not in UNFIT else ():
             row.referred.update(target.columns or ())
@@ -228,7 +232,7 @@ def _follow(row: _Row) -> _Followed:
     is_orphan = False
     for link in row.links:
         reference = link.reference
-        if any(not parent.hidden and _shows(parent, link) for parent in link.named):
+        if any(not parent.hidden and _has_referenced_values(parent, link) for parent in link.named):
             needed[reference] = link.claim[1]
         elif parent := next(filter(None, map(_Row.stand_in, link.named)), None):
             values = [parent.view.get(name) for name in reference.parent_columns]
@@ -240,19 +244,19 @@ def _follow(row: _Row) -> _Followed:
                 mapped.update(dict.fromkeys(reference.columns))
             else:
                 is_orphan = True
-    if mapped and not _can_have(row, {**row.own, **mapped}, needed):
+    if mapped and not _is_valid_mapping(row, {**row.own, **mapped}, needed):
         return _Followed({}, unmet, is_orphan=True)
     return _Followed(mapped, unmet, is_orphan)
 
 
-def _shows(parent: _Row, link: _Link) -> bool:
+def _has_referenced_values(parent: _Row, link: _Link) -> bool:
     """Return whether a parent has the reference's values in the file too."""
     reference = link.reference
     values = [parent.view.get(name) for name in reference.parent_columns] if parent.mapped else None
     return values is None or reference.target.claim(values) == link.claim[1]
 
 
-def _can_have(row: _Row, view: Values, needed: Mapping[Reference, bytes | None]) -> bool:
+def _is_valid_mapping(row: _Row, view: Values, needed: Mapping[Reference, bytes | None]) -> bool:
     """Return whether a mapped row is still valid, and its references agree about the columns that they share."""
     agree = all(each.target.claim(each.wanted(view)) in (claim, None) for each, claim in needed.items())
     return agree and None not in row.table.app.key_of(view) and not row.table.checks.problem(view)
@@ -283,7 +287,8 @@ class _Attempt:
         self._cascade([row for row in self._rows if row.links])
         self._find_clashes(self._rows)
         while losers := next(filter(None, self._stages), None):
-            self._has_clashed, hidden = True, dict(losers)
+            self._has_clashed = True
+            hidden = dict(losers)
             for loser, winner in hidden.items():
                 loser.hidden = _reason(winner, loser)
                 loser.rival = winner
@@ -293,8 +298,9 @@ class _Attempt:
                     self._children[winner] += self._children[loser]
             followed = self._cascade([child for row in hidden for child in self._children[row]])
             self._find_clashes({*hidden, *followed})
+        # Read every outcome first, because updating one row's reason would change the next one's.
         outcomes = [(row, _follow(row), row.stand_in()) for row in self._rows if row.hidden]
-        return {usurper for each in outcomes if (usurper := self._explain(*each))}
+        return {winner for each in outcomes if (winner := self._update_reason(*each))}
 
     def _cascade(self, rows: Iterable[_Row]) -> set[_Row]:
         """Follow the references of these rows, then of the children of those that change. Return all that changed."""
@@ -333,10 +339,13 @@ class _Attempt:
             for claim in () if row.hidden else row.claims:
                 self._holders[row.id[0], claim].add(row)
                 claims.append((row.id[0], claim))
-        # In order of precedence, a row keeps all its unique values or loses.
+        self._stage_losers(self._contenders(claims))
+
+    def _stage_losers(self, contenders: set[_Row]) -> None:
+        """Let each row, in order of precedence, keep all its unique values or lose. Put the losers in their stages."""
         kept: dict[_Claim, tuple[int, _Row]] = {}
         losers = []
-        for place, row in enumerate(_in_order(self._contenders(claims))):
+        for place, row in enumerate(_in_order(contenders)):
             for stage in self._stages:
                 stage.pop(row, None)
             wanted = [(row.id[0], claim) for claim in row.claims]
@@ -346,12 +355,12 @@ class _Attempt:
                 losers.append((row, wanted))
         for row, wanted in losers:
             winners = [each for _, each in sorted({kept[claim] for claim in wanted if claim in kept})]
-            # With dense ids, a row often loses its id to one row and is a duplicate of another.
+            # Under a profile's rules, a row often loses its id to one row and is a duplicate of another.
             candidates = winners if row.table.app.rules else winners[:1]
             stand_in = next((each for each in candidates if _is_duplicate(each, row)), None)
             winner = stand_in or winners[0]
             # The stages are duplicates, other clashes, and then the same two for deferred winners.
-            stage_no = (2 if winner.strikes == _DEFERRED else 0) + (1 if stand_in is None else 0)
+            stage_no = (2 if winner.failed_wins == _DEFERRED else 0) + (1 if stand_in is None else 0)
             self._stages[stage_no][row] = winner
 
     def _contenders(self, claims: list[_Claim]) -> set[_Row]:
@@ -365,47 +374,48 @@ class _Attempt:
                 claims += [(row.id[0], each) for row in rows for each in row.claims]
         return found
 
-    def _explain(self, row: _Row, followed: _Followed, stand_in: _Row | None) -> _Row | None:
+    def _update_reason(self, row: _Row, followed: _Followed, stand_in: _Row | None) -> _Row | None:
         """Bring a hidden row's reason up to date. If no shown row is in its way, return the one that it lost to."""
         row.mapped, row.unmet = followed.mapped, followed.unmet
         row.update_claims()
         winner = row.rival
         holders = {each for claim in row.claims for each in self._holders[row.id[0], claim]}
-        if stand_in is not None:
+        if stand_in is not None:  # a duplicate, perhaps of another duplicate
             row.rival = stand_in
         elif winner is None or followed.is_orphan:
             row.hidden, row.rival = Hidden.ORPHAN, None
-        else:
+        else:  # it lost a clash, but another row may have taken the value from the winner since
             row.rival = winner if winner in holders or not holders else _in_order(holders)[0]
-            row.hidden = _clash(row.rival, row)
+            row.hidden = _clash_kind(row.rival, row)
         return None if stand_in or holders else winner
 
 
 def _in_order(rows: Iterable[_Row]) -> list[_Row]:
     """Sort rows by precedence: unsigned ones, which only the file has, and then by the time of their claims.
 
-    Of rows with one id the oldest comes first (profile §5.10), so each of the others waits for its turn.
+    Of rows with one id the oldest must come first (profile §5.10), so a younger one's time is raised to the older's.
     """
-    turns: dict[_Claim, bytes] = {}
-    places = {}
+    latest_by_id: dict[_Claim, bytes] = {}
+    sort_keys = {}
     for row in sorted(rows, key=_seniority):
-        turn, rank = row.base.order, _seniority(row)
-        if row.table.token is not None:
-            key = (row.id[0], row.claims[0])
-            turn = turns[key] = max(turn, turns.get(key, b""))
-        places[row] = (rank[0], turn, rank)
-    return sorted(places, key=places.__getitem__)
+        claimed_at, seniority = row.base.order, _seniority(row)
+        if row.table.token is not None:  # only then can rows share an id, which is their first claim
+            id_claim = (row.id[0], row.claims[0])
+            claimed_at = latest_by_id[id_claim] = max(claimed_at, latest_by_id.get(id_claim, b""))
+        tier = seniority[0]
+        sort_keys[row] = (tier, claimed_at, seniority)
+    return sorted(sort_keys, key=sort_keys.__getitem__)
 
 
 def _seniority(row: _Row) -> tuple[int, bool, int, RowId]:
     """Return a sort key: fixed rows first and demoted ones last, then those never deleted, then the oldest."""
-    tier = 0 if row.is_fixed else 2 if row.strikes == _DEMOTED else 1
+    tier = 0 if row.is_fixed else 2 if row.failed_wins == _DEMOTED else 1
     token = row.table.token
     return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.own[token], row.id)
 
 
 def _reason(winner: _Row, loser: _Row) -> Hidden:
-    return Hidden.DUPLICATE if _is_duplicate(winner, loser) else _clash(winner, loser)
+    return Hidden.DUPLICATE if _is_duplicate(winner, loser) else _clash_kind(winner, loser)
 
 
 def _is_duplicate(winner: _Row, loser: _Row) -> bool:
@@ -416,14 +426,15 @@ def _is_duplicate(winner: _Row, loser: _Row) -> bool:
     changed = differing(winner.view, loser.view, table.columns)
     shared = [*{*loser.claims} & {*winner.claims}]
     if any(each.on_clash is OnClash.CONFLICT and each.claim_in(shared) for each in table.rules):
-        return False
-    counted = [each for each in table.renumbers if each.claim_in(shared)]
-    if len(counted) < len(shared):  # they share a value that renumbering would not change
+        return False  # the profile wants a conflict even between equal rows
+    renumber_rules = [each for each in table.renumbers if each.claim_in(shared)]
+    if len(renumber_rules) < len(shared):  # they share a value that renumbering would not change
         return not changed
-    # Equal rows may get one number by chance, unless it is part of a key that the application has chosen.
-    return not table.rowid_key and any(each.is_key and {*changed} <= {*each.incidental} for each in counted)
+    # They share only numbers. Two equal sales may both get id 7 and still be two sales, so they are renumbered. But
+    # under a key that the application has chosen, they are one row if only the rule's `incidental` columns differ.
+    return not table.rowid_key and any(each.is_key and {*changed} <= {*each.incidental} for each in renumber_rules)
 
 
-def _clash(winner: _Row, loser: _Row) -> Hidden:
+def _clash_kind(winner: _Row, loser: _Row) -> Hidden:
     # The first claim is the primary key.
     return Hidden.SAME_ID if loser.table.is_numbered and winner.claims[0] == loser.claims[0] else Hidden.UNIQUE

@@ -77,8 +77,9 @@ class Workspace:
     def implied_defaults(self, table: BoundTable) -> Values:
         """Return the defaults that every file shows in cells without an event.
 
-        In other columns such a cell is null, because older nodes left the nulls out of an insert. A large default
-        is not published, so the members would not agree that its column was added.
+        Older nodes left the nulls out of an insert, so such a cell normally means null. That cannot be so in a table
+        with tokens, which they did not write, in a NOT NULL column, or in one that a migration has added. The last case
+        excludes large defaults: those are not published, so the members would not agree about them.
         """
         if table.no not in self._defaults:
             defined = self.mesh.table(table.schema, table.name)
