@@ -44,14 +44,14 @@ def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:
     path = (home.path / file.path).resolve()
     with closing(database_of(home, key).reader()) as reader, reader.snapshot() as store:
         return database_rebuild.replace_damaged(
-            home, key, path, partial(_fill, store, file, path), marker=app_file.POSITION
+            home, key, path, partial(_build_file, store, file, path), marker=app_file.POSITION
         )
 
 
-def _fill(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -> SalvageReport:
+def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -> SalvageReport:
     """Build the new file at `draft` from the pages of the damaged one at `path`, and report what was lost."""
     source = Salvage(pages, ())
-    if SCHEMA in source.damaged or pages.key:
+    if SCHEMA in source.damaged or pages.key:  # an adopted file is never encrypted, so such pages are garbage
         raise StoreError(
             f"the table definitions of {path} are unreadable, so it was left unchanged: replace it with a backup or "
             "with another device's copy, and the node brings it up to date"
@@ -66,12 +66,12 @@ def _fill(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -
         define_collations(db, file.stand_ins)
         copied = copier.copy_tables(tx)
         report.losses += copier.create_all(tx, "index") + copier.create_all(tx, "view")
-        refilled = _refill(store, db, file, source.damaged)
+        lost_synced_rows = _restore_lost_rows(store, db, file, source.damaged)
         if app_file.read_stamp(db) is not None:  # readable values may be damaged too, so have the file reconciled
             db.execute("UPDATE meshnode_position SET random = randomblob(8)")
         # Capture triggers are left out, and the node installs them again.
         report.losses += copier.create_all(tx, "trigger")
-    if app_file.NOTES in source.damaged or refilled:
+    if app_file.NOTES in source.damaged or lost_synced_rows:
         report.losses.append(f"SQL writes to {path} that were not signed yet, if they were on the damaged pages")
     report.losses += [
         f"table {name!r} is damaged and no peer has a copy: {pluralize(copied[name], 'row')} could be read, and others "
@@ -81,10 +81,10 @@ def _fill(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -
     return report
 
 
-def _refill(store: Tx, db: sqlite3.Connection, file: AdoptedFile, damaged: set[str]) -> bool:
+def _restore_lost_rows(store: Tx, db: sqlite3.Connection, file: AdoptedFile, damaged: set[str]) -> bool:
     """Put back the lost rows of synced tables before the application's triggers exist. Return whether any were lost."""
     stamp = app_file.read_stamp(db)
-    tables = [each for each in synced_tables(store, db, file) if each[1].name in damaged]
+    tables = [(table_no, table) for table_no, table in synced_tables(store, db, file) if table.name in damaged]
     if stamp is None or stamp.position != file.state.position:
         return bool(tables)  # the base describes another file, and reconciliation supplies the rows
     for table_no, table in tables:

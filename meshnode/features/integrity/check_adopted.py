@@ -34,7 +34,7 @@ _DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 def check_adopted(tx: Tx, home: Path, findings: Findings, *, running: bool) -> None:
     """Check every adopted file. A running node is always a little behind, which is not reported."""
     if fault := stored_fault(tx):
-        findings.damaged("internal state", fault)
+        findings.require_rebuild("internal state", fault)
         return
     problems = status.lasting_problems(tx, home) if running else status.unfinished_work(tx, home)
     for file in adopted_files.read_all(tx):
@@ -81,14 +81,16 @@ def file_damage(path: Path, stand_ins: Mapping[str, Collation] | None = None) ->
         with app_file.open_file(path) as db, app_file.transaction(db):
             db.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
             check_file(Tx(db, no_fault), sqlite3, findings)
-            # Only now, and only for the pages: an index that a stand-in orders differently is not damaged.
+            # The full check has skipped indexes with custom collations, since a stand-in may order them differently.
+            # With stand-ins, `quick_check` can still examine their pages, because it ignores order.
             define_collations(db, stand_ins or {})
             if stand_ins and app_file.is_damaged(db):
-                findings.damaged("database file", "`PRAGMA quick_check` fails")
+                findings.require_rebuild("database file", "`PRAGMA quick_check` fails")
     except (BusyError, NotFoundError, NewerSqliteError):
         return ""
     except MeshError as error:
-        return str(error.__cause__) if getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF in _DAMAGED else ""
+        primary_code = getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF
+        return str(error.__cause__) if primary_code in _DAMAGED else ""
     return findings.differences[0].what if findings.needs_rebuild else ""
 
 
@@ -108,6 +110,7 @@ def shown_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
 
 
 def _compare_file(tx: Tx, path: Path, file: AdoptedFile, findings: Findings) -> None:
+    """Report the rows of an adopted file that differ from their base rows, unless it is in the middle of a sync."""
     with app_file.open_file(path) as db, app_file.transaction(db):
         # The file's snapshot is the later one. If it is at the store's position, no capture or checkout was under way.
         if status.position_problem(db, file) or status.schema_problem(tx, db, file):
@@ -115,7 +118,7 @@ def _compare_file(tx: Tx, path: Path, file: AdoptedFile, findings: Findings) -> 
         for table_no, table in synced_tables(tx, db, file):
             for where, what in _differences(tx, db, table_no, table):
                 findings.add_difference(table.name, f"{where} of {path}", what)
-                findings.mendable.files.add(file.no)
+                findings.repairable.files.add(file.no)
 
 
 def _differences(tx: Tx, db: sqlite3.Connection, table_no: int, table: AppTable) -> Iterator[tuple[str, str]]:

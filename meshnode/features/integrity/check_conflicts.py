@@ -26,9 +26,10 @@ def check_conflicts(tx: Tx, findings: Findings) -> None:
             for fault in _faults(tx, sites, entry, conflict):
                 findings.add_difference(entry.text, f"conflict {conflict.id.hex()} of row {_key_text(conflict)}", fault)
                 # Damage to the log would explain the fault, and can be repaired without a rebuild.
-                findings.needs_rebuild |= not (findings.mendable.gaps or findings.mendable.damaged)
+                if not (findings.repairable.gaps or findings.repairable.damaged):
+                    findings.needs_rebuild = True
     except CorruptStateError as error:
-        findings.damaged("conflicts", str(error))
+        findings.require_rebuild("conflicts", str(error))
 
 
 def is_intact(tx: Tx, wanted: bytes) -> bool:

@@ -33,26 +33,26 @@ _TYPES: Final = {
 
 def check_file(tx: Tx, sqlite: ModuleType, findings: Findings) -> None:
     """Check the structure of the database file."""
-    mistaken: set[str] = set()  # at most a few per column: the lines name no row
-    for line in _lines(tx, sqlite, findings):
-        if line == "ok" or line in mistaken:
+    false_positives: set[str] = set()  # at most a few per column: the lines name no row
+    for line in _run_integrity_check(tx, sqlite, findings):
+        if line == "ok" or line in false_positives:
             continue
-        if _is_mistaken(tx, line):
-            mistaken.add(line)
-        elif _is_constraint(line):
+        if _is_false_positive(tx, line):
+            false_positives.add(line)
+        elif _is_constraint_violation(line):
             findings.add_difference("", "database file", line)
         else:
-            findings.damaged("database file", line)
+            findings.require_rebuild("database file", line)
 
 
-def _is_constraint(line: str) -> bool:
+def _is_constraint_violation(line: str) -> bool:
     """Return whether the line is about a value in an application's table, which a rebuild would not correct."""
     return " in meshnode_" not in line and (
         line.startswith("CHECK constraint") or _TYPE_COMPLAINT.match(line) is not None
     )
 
 
-def _lines(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
+def _run_integrity_check(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
     """Return SQLite's findings. Check table by table if an index needs an application's function or collation."""
     try:
         return [line for (line,) in tx.execute(f"PRAGMA integrity_check({_LINES})")]
@@ -70,20 +70,21 @@ def _lines(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
     return lines
 
 
-def _is_mistaken(tx: Tx, line: str) -> bool:
+def _is_false_positive(tx: Tx, line: str) -> bool:
     """Return whether the line reports a value type that the column does not contain."""
     complaint = _TYPE_COMPLAINT.match(line)
     if complaint is None or complaint[1] not in _TYPES:
         return False
+    kind, qualified_column = complaint.groups()
     column = tx.execute(
         "SELECT t.name, c.name FROM pragma_table_list AS t JOIN pragma_table_xinfo(t.name) AS c "
         "WHERE t.schema = 'main' AND t.name || '.' || c.name = ?",
-        (complaint[2],),
+        (qualified_column,),
     ).fetchone()
     if column is None:
         return False
     table, name = map(quote, column)
-    types = ", ".join(repr(each) for each in _TYPES[complaint[1]])
+    types = ", ".join(repr(each) for each in _TYPES[kind])
     found = tx.execute(f"SELECT {name} FROM main.{table} NOT INDEXED WHERE typeof({name}) IN ({types})")  # noqa: S608
     # Text in a numeric column is an error only if it could be converted to a number.
-    return not any(complaint[1] != "TEXT" or (isinstance(value, str) and reads_as_number(value)) for (value,) in found)
+    return not any(kind != "TEXT" or (isinstance(value, str) and reads_as_number(value)) for (value,) in found)

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.codec.cose import check_signature
 from meshnode.errors import EnvelopeError
-from meshnode.features.integrity.findings import Findings, note
+from meshnode.features.integrity.findings import Findings, append_bounded
 from meshnode.features.integrity.row_events import RowEvents
 from meshnode.limits import KIB
 from meshnode.model.event import Event, open_events_untrusted, parse_event_untrusted, split_event_untrusted
@@ -46,11 +46,13 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
     Each readable applied event is added to `applied`.
     """
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
-    names = {row[0]: (row[1], row[2]) for row in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
+    names = {no: (schema, name) for no, schema, name in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
     newest, last = Hlc(0, 0), 0
     rewound_at = meta.read_counter(tx, meta.REWOUND_AT)
     counts = _Counts()
-    for (position, site_no, physical, logical, prefix, table_no, state, data), opened in _verified(tx, mesh_id, key_of):
+    for (position, site_no, physical, logical, prefix, table_no, state, data), opened in _verified_rows(
+        tx, mesh_id, key_of
+    ):
         findings.events += 1
         counts.add(position, site_no, table_no, state)
         if position > last + 1:
@@ -61,28 +63,34 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
         row = UncheckedLogRow(site, hlc, prefix, names.get(table_no), data)
         # An event that failed may still be sound, if its signer is no longer known.
         event, fault = _check_labels(row, opened) if isinstance(opened, Event) else check_log_row(row, mesh_id, key_of)
-        if state == event_log.APPLIED and (readable := event or _unverified(row.data)):
+        if state == event_log.APPLIED and (readable := event or _parse_unverified(row.data)):
             applied.add(table_no, readable.key_bytes, position)
         if event and not fault and not row_hashes.has(tx, row_hashes.entry(position, table_no, event.key_bytes)):
             fault = _UNINDEXED
         # Events from before a clock recovery may be ahead of the clock, which was set back on purpose.
-        newest = newest if event is None or position < rewound_at else max(newest, hlc)
+        if event is not None and position >= rewound_at:
+            newest = max(newest, hlc)
         if fault:
             findings.add_difference("", f"log position {position}", fault)
             is_intact = fault in (_MISLABELLED, _UNINDEXED)
-            note(findings.mendable.mislabelled if is_intact else findings.mendable.damaged, position)
+            append_bounded(findings.repairable.mislabelled if is_intact else findings.repairable.damaged, position)
     applied.flush()
     counts.check(tx, findings)
+    _check_log_end(tx, findings, newest, last)
+
+
+def _check_log_end(tx: Tx, findings: Findings, newest: Hlc, last: int) -> None:
+    """Check that the next event would follow the `newest` clock in the log, and directly follow its `last` position."""
     if meta.read_clock(tx) < newest:
         findings.add_difference(
             "", "clock", f"{clock_text(meta.read_clock(tx))} is behind the log's {clock_text(newest)}"
         )
-        findings.mendable.clock = True
-    upcoming = meta.read_counter(tx, meta.NEXT_POSITION)
-    if upcoming <= last:
-        findings.add_difference("", "next position", f"{upcoming} is already used: the log ends at {last}")
-        findings.mendable.last = last
-    _check_gap(tx, findings, last, upcoming)
+        findings.repairable.clock_behind = True
+    next_position = meta.read_counter(tx, meta.NEXT_POSITION)
+    if next_position <= last:
+        findings.add_difference("", "next position", f"{next_position} is already used: the log ends at {last}")
+        findings.repairable.last_position = last
+    _check_gap(tx, findings, last, next_position)
 
 
 def check_log_row(row: UncheckedLogRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Event | None, str]:
@@ -94,7 +102,9 @@ def check_log_row(row: UncheckedLogRow, mesh_id: bytes, key_of: KeyLookup) -> tu
     return _check_labels(row, event)
 
 
-def _verified(tx: Tx, mesh_id: bytes, key_of: KeyLookup) -> Iterator[tuple[tuple[Any, ...], Event | EnvelopeError]]:
+def _verified_rows(
+    tx: Tx, mesh_id: bytes, key_of: KeyLookup
+) -> Iterator[tuple[tuple[Any, ...], Event | EnvelopeError]]:
     """Yield each log row with its event. Verifying a batch at a time keeps libsodium in the CPU's caches."""
     for batch in _batches(tx):
         events = open_events_untrusted([row[-1] for row in batch], mesh_id=mesh_id, key_of=key_of)
@@ -131,9 +141,9 @@ def _check_gap(tx: Tx, findings: Findings, before: int, position: int) -> None:
     """Report missing positions that were not deliberately removed."""
     for first, last in removed_ranges.unrecorded(tx, before + 1, position - 1):
         where = f"log position {first}" if first == last else f"log positions {first} to {last}"
-        whose = "the event is" if first == last else "the events are"
-        findings.add_difference("", where, f"{whose} missing, and no removal was recorded")
-        note(findings.mendable.gaps, (first, last))
+        subject = "the event is" if first == last else "the events are"
+        findings.add_difference("", where, f"{subject} missing, and no removal was recorded")
+        append_bounded(findings.repairable.gaps, (first, last))
 
 
 class _Counts:
@@ -151,13 +161,13 @@ class _Counts:
 
     def check(self, tx: Tx, findings: Findings) -> None:
         """Compare with the stored counters."""
-        kept = event_counts.read_all(tx)
+        stored = event_counts.read_all(tx)
         found = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
-        wrong = [part for part in found.keys() | kept.keys() if found.get(part) != kept.get(part)]
+        wrong = [part for part in found.keys() | stored.keys() if found.get(part) != stored.get(part)]
         if wrong:
-            findings.mendable.counted = True
-            noted = sum(events for events, _ in kept.values())
-            what = f"{findings.events} events found, {noted} recorded; wrong counters: {len(wrong)}"
+            findings.repairable.log_counts_wrong = True
+            recorded = sum(events for events, _ in stored.values())
+            what = f"{findings.events} events found, {recorded} recorded; wrong counters: {len(wrong)}"
             findings.add_difference("", "counters of the log", what)
 
 
@@ -170,7 +180,7 @@ def _parse_and_verify(data: bytes, mesh_id: bytes, key_of: KeyLookup) -> Event:
     return event
 
 
-def _unverified(data: bytes) -> Event | None:
+def _parse_unverified(data: bytes) -> Event | None:
     """Parse an event whatever its signature, so that its row is still compared with it."""
     try:
         return event_log.parse(data)
@@ -181,11 +191,11 @@ def _unverified(data: bytes) -> Event | None:
 def check_held(tx: Tx, findings: Findings) -> None:
     """Recount the held events, whose counters limit each site's disk usage (profile §6)."""
     counters_sql = "SELECT site_no, table_no, events, bytes FROM meshnode_held WHERE events > 0"
-    found = {(row[0], row[1]): (row[2], row[3]) for row in tx.execute(held.COUNT_SQL)}
-    noted = {(row[0], row[1]): (row[2], row[3]) for row in tx.execute(counters_sql)}
-    for group in sorted(found.keys() | noted.keys()):
-        if found.get(group) != noted.get(group):
-            findings.mendable.metered = True
+    found = {(site, table): (events, size) for site, table, events, size in tx.execute(held.COUNT_SQL)}
+    recorded = {(site, table): (events, size) for site, table, events, size in tx.execute(counters_sql)}
+    for group in sorted(found.keys() | recorded.keys()):
+        if found.get(group) != recorded.get(group):
+            findings.repairable.held_counts_wrong = True
             findings.add_difference(
-                "", f"held events of group {group}", f"{found.get(group)} held, {noted.get(group)} recorded"
+                "", f"held events of group {group}", f"{found.get(group)} held, {recorded.get(group)} recorded"
             )

@@ -46,7 +46,7 @@ _SEQUENCES: Final = (
 
 
 def state_faults(tx: Tx, sqlite: ModuleType) -> list[str]:
-    """Return a description of each fault."""
+    """Describe each fault. Values and records are checked only if the tables that hold them are intact."""
     try:
         return list(_table_faults(tx, sqlite)) or [*_value_faults(tx), *_record_faults(tx)]
     except UNREADABLE as error:
@@ -64,7 +64,7 @@ def _columns(tx: Tx, table: str) -> list[tuple[str, str]]:
 
 
 @lru_cache(maxsize=2)
-def _expected(sqlite: ModuleType) -> dict[str, list[tuple[str, str]]]:
+def _expected_schema(sqlite: ModuleType) -> dict[str, list[tuple[str, str]]]:
     """Return the names in an undamaged schema, with the columns of each table."""
     with closing(sqlite.connect(":memory:")) as connection:
         tx = Tx(connection, no_fault)
@@ -73,8 +73,9 @@ def _expected(sqlite: ModuleType) -> dict[str, list[tuple[str, str]]]:
 
 
 def _table_faults(tx: Tx, sqlite: ModuleType) -> Iterator[str]:
+    """Yield the internal tables and indexes that are missing or altered, or hold values of the wrong type."""
     present = {name for (name,) in tx.execute("SELECT name FROM main.sqlite_master")}
-    for name, columns in _expected(sqlite).items():
+    for name, columns in _expected_schema(sqlite).items():
         if name not in present or _columns(tx, name)[: len(columns)] != columns:
             yield f"{name} is missing or altered"
         elif columns and name not in _REPAIRED_IN_PLACE:

@@ -26,27 +26,27 @@ _ANY_FRAME = 2**63 - 1
 
 def check_streams(tx: Tx, findings: Findings) -> None:
     """Read every stream and request the way a session would."""
-    for stream in _damaged(tx, SENDING, _can_send):
+    for stream in _damaged_streams(tx, SENDING, _can_send):
         findings.add_difference("", f"stream to {short_text(stream.peer)}", "its cursor or a staged frame is damaged")
-        findings.mendable.streams += 1
-    for stream in _damaged(tx, RECEIVING, _can_receive):
+        findings.repairable.streams += 1
+    for stream in _damaged_streams(tx, RECEIVING, _can_receive):
         findings.add_difference("", f"stream from {short_text(stream.peer)}", "its position or a stored ack is damaged")
-        findings.mendable.streams += 1
+        findings.repairable.streams += 1
     if _damaged_requests(tx):
         findings.add_difference("", "requests", "a stored request to a peer is damaged")
-        findings.mendable.streams += 1
+        findings.repairable.streams += 1
 
 
 def reset_streams(context: Context, tx: Tx) -> None:
     """Restart every damaged stream. Open peer connections must be reopened afterwards."""
-    for stream in _damaged(tx, SENDING, _can_send):
+    for stream in _damaged_streams(tx, SENDING, _can_send):
         epochs = tx.execute("SELECT epoch FROM meshnode_outbound WHERE site_no = ? AND path = ?", stream.key).fetchall()
         _discard(context, tx, stream, SENDING)
         for (epoch,) in epochs:
             if type(epoch) is bytes and len(epoch) == EPOCH_BYTES:  # an unknown epoch would look like a restored backup
                 outbound_stream.remember_epoch(tx, stream, epoch, _ANY_FRAME)
         ack_history.start_epoch(tx, stream, context.next_position - 1, forget=True)
-    for stream in _damaged(tx, RECEIVING, _can_receive):
+    for stream in _damaged_streams(tx, RECEIVING, _can_receive):
         _discard(context, tx, stream, RECEIVING)
         relay_positions.record(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
     for request_id, peer_no in _damaged_requests(tx):
@@ -61,7 +61,7 @@ def _discard(context: Context, tx: Tx, stream: Stream, tables: tuple[str, ...]) 
     notices.end(tx, "unreadable-state", stream.peer)
 
 
-def _damaged(tx: Tx, tables: tuple[str, ...], is_usable: Callable[[Tx, Stream], bool]) -> list[Stream]:
+def _damaged_streams(tx: Tx, tables: tuple[str, ...], is_usable: Callable[[Tx, Stream], bool]) -> list[Stream]:
     """Return the streams whose rows in these tables are unreadable, have a wrong type or fail `is_usable`."""
 
     def is_sound(stream: Stream) -> bool:
@@ -88,17 +88,17 @@ def _can_send(tx: Tx, stream: Stream) -> bool:
         return not outbound_stream.frame_sizes(tx, stream)
     staged = outbound_stream.read_staged(tx, stream, outbound)
     outbound_stream.read_frames(tx, stream, staged)
-    states = [outbound, *(outbound.after([each]) for each in staged)]
+    states = [outbound, *(outbound.after([each]) for each in staged)]  # now, and after each frame's ack
     within_log = max(max(each.cursors) for each in states) < meta.read_counter(tx, meta.NEXT_POSITION)
     return within_log and max(each.record_cursor for each in states) < meta.read_counter(tx, "next_record_position")
 
 
 def _can_receive(tx: Tx, stream: Stream) -> bool:
     """Return whether an incoming stream's state exists, and names a connection number that was really issued."""
-    held = inbound.read_checked(tx, stream)
-    if held is None:
+    stored = inbound.read_checked(tx, stream)
+    if stored is None:
         return False  # acks without a stream
-    return held.link <= meta.read_counter(tx, "links")
+    return stored.link <= meta.read_counter(tx, "links")
 
 
 def _damaged_requests(tx: Tx) -> list[tuple[bytes, int]]:

@@ -3,16 +3,17 @@
 A watermark claims that its group is completely applied up to an HLC. It is wrong if an event at or below it is held,
 was rejected and never arrived, or is missing although a row depends on it. It is also wrong if it exceeds the highest
 HLC reached or, for this node's own events, the clock. A watermark that does not end at a logged event (a relay reported
-it, or the event was dropped or removed) cannot be verified and is counted as `given`.
+it, or the event was dropped or removed) cannot be verified and is counted as `assumed`.
 """
 
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from meshnode.api.views.common import table_text
-from meshnode.features.integrity.findings import Findings, note
+from meshnode.features.integrity.findings import Findings, append_bounded
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.site import short_text
@@ -23,7 +24,6 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
 
-_SITE_OF_RANK: Final = slice(16, 32)
 _Key: TypeAlias = tuple[int, int]  # site and table by number
 
 
@@ -38,9 +38,9 @@ class WatermarkChecker:
         self._sites: dict[int, bytes] = dict(tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
         self._missing: dict[tuple[bytes, int], Hlc] = {}  # by author and table: the lowest
 
-    def misses(self, table_no: int, rank: Rank) -> None:
+    def record_missing(self, table_no: int, rank: Rank) -> None:
         """Record that a row depends on an event that is missing from the log without a recorded removal."""
-        group, hlc = (rank[_SITE_OF_RANK], table_no), hlc_of_rank(rank)
+        group, hlc = (rank[SITE_OF_RANK], table_no), hlc_of_rank(rank)
         self._missing[group] = min(self._missing.get(group, hlc), hlc)
 
     def check(self) -> None:
@@ -48,51 +48,51 @@ class WatermarkChecker:
         try:
             groups = watermarks.read_all(self._tx)
         except (struct.error, TypeError) as error:
-            self._findings.damaged("watermarks", f"they cannot be read: {error}")
+            self._findings.require_rebuild("watermarks", f"they cannot be read: {error}")
             return
-        held = self._held()
+        held = self._held_below_watermarks()
         for group in groups:
-            name = self._name(group)
+            name = self._group_name(group)
             if name is None:
                 where = f"watermark of site {group.site_no} in table {group.table_no}"
                 self._findings.add_difference("", where, "there is no such site or table")
-                note(self._findings.mendable.watermarks, (group.site_no, group.table_no))
+                append_bounded(self._findings.repairable.watermarks, (group.site_no, group.table_no))
                 continue
-            self._check(group, name, held.get((group.site_no, group.table_no), []))
+            self._check_group(group, name, held.get((group.site_no, group.table_no), []))
 
-    def _check(self, group: Group, name: GroupName, held: list[tuple[Hlc, int]]) -> None:
+    def _check_group(self, group: Group, name: GroupName, held: list[tuple[Hlc, int]]) -> None:
         """Report each piece of evidence that a group's watermark has passed an event that was not applied."""
         site, schema, table = name
         claims = f"it claims {clock_text(group.applied)}"
-        found = []
+        faults = []
         if group.applied > group.reached:
-            found.append(f"{claims}, but nothing beyond {clock_text(group.reached)} was reached")
+            faults.append(f"{claims}, but nothing beyond {clock_text(group.reached)} was reached")
         if site == self._own and group.applied > self._clock:
-            found.append(f"{claims}, but this node's own clock is at {clock_text(self._clock)}")
-        end = self._position(group)
-        passed = [hlc for hlc, position in held if end is None or position < end]
-        if passed:
-            found.append(f"{claims}, but the event at {clock_text(min(passed))} is held")
-        found += [
+            faults.append(f"{claims}, but this node's own clock is at {clock_text(self._clock)}")
+        watermark_position = self._watermark_position(group)
+        skipped = [hlc for hlc, position in held if watermark_position is None or position < watermark_position]
+        if skipped:
+            faults.append(f"{claims}, but the event at {clock_text(min(skipped))} is held")
+        faults += [
             f"{claims}, but the event at {clock_text(hlc)} was rejected and is not in the log"
             for hlc in group.rejected
             if hlc <= group.applied and not event_log.has_clock(self._tx, group.site_no, hlc)
         ]
         missing = self._missing.get((site, group.table_no))
         if missing is not None and missing <= group.applied:
-            found.append(f"{claims}, but a row depends on the event at {clock_text(missing)}, which is not in the log")
-        if found:
-            note(self._findings.mendable.watermarks, (group.site_no, group.table_no))
-        for what in found:
+            faults.append(f"{claims}, but a row depends on the event at {clock_text(missing)}, which is not in the log")
+        if faults:
+            append_bounded(self._findings.repairable.watermarks, (group.site_no, group.table_no))
+        for what in faults:
             self._findings.add_difference(table_text(schema, table), f"watermark of {short_text(site)}", what)
-        if not found and group.applied > ZERO and (end is None or held):
-            self._findings.given += 1  # the log cannot confirm this watermark, so it counts as assumed
+        if not faults and group.applied > ZERO and (watermark_position is None or held):
+            self._findings.assumed += 1  # the log cannot confirm this watermark, so it counts as assumed
 
-    def _held(self) -> dict[_Key, list[tuple[Hlc, int]]]:
+    def _held_below_watermarks(self) -> dict[_Key, list[tuple[Hlc, int]]]:
         """Return the HLCs and positions of held events at or below their group's watermark.
 
         One that arrived after the watermark's own event was sent out of order by its author. Watermarks never decrease,
-        so that watermark is counted as `given`.
+        so that watermark is counted as `assumed`.
         """
         found: dict[_Key, list[tuple[Hlc, int]]] = {}
         for site_no, table_no, physical, logical, position in self._tx.execute(
@@ -103,7 +103,7 @@ class WatermarkChecker:
             found.setdefault((site_no, table_no), []).append((Hlc(from_sql(physical), from_sql(logical)), position))
         return found
 
-    def _position(self, group: Group) -> int | None:
+    def _watermark_position(self, group: Group) -> int | None:
         """Return the log position of the applied event at the watermark, or None."""
         physical, logical = map(to_sql, group.applied)
         row = self._tx.execute(
@@ -113,11 +113,11 @@ class WatermarkChecker:
         ).fetchone()
         return None if row[0] is None else int(row[0])
 
-    def _name(self, group: Group) -> GroupName | None:
+    def _group_name(self, group: Group) -> GroupName | None:
         site = self._sites.get(group.site_no)
         if site is None:
             return None
-        if group.table_no == UNTRACKED:
+        if group.table_no == UNTRACKED:  # one shared group for all of a site's tables that are not tracked singly
             return site, "*", "*"
         row = self._tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (group.table_no,)).fetchone()
         return None if row is None else (site, row[0], row[1])

@@ -13,6 +13,9 @@ _RANDOM_STEP_BYTES = 3  # separates two restores of one backup
 
 
 def start_stride(tx: Tx, env: Environment) -> None:
-    """Make the HLC's logical counter advance in large random steps, for as long as a lost event can be dated."""
+    """Make the HLC's logical counter advance in large random steps, so that new events miss the clocks of lost ones.
+
+    A lost event may be dated up to the allowed clock skew ahead, so the steps last until that time has passed.
+    """
     step = _MIN_STEP + int.from_bytes(env.random_bytes(_RANDOM_STEP_BYTES))
     meta.write_stride(tx, Stride(step, until_ms=max(meta.read_clock(tx).physical, env.wall_ms()) + SKEW_MS))

@@ -86,18 +86,18 @@ def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill, *, marker:
             old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
             if old is not None:
                 _lock(old, path)
-            kept = Path(tempfile.mkdtemp(prefix=time.strftime("damaged-%Y%m%d-"), dir=home.path))
+            saved_folder = Path(tempfile.mkdtemp(prefix=time.strftime("damaged-%Y%m%d-"), dir=home.path))
             try:
-                _keep(old, path, kept)
-                report = _build(path, kept / path.name, key, fill, marker)
+                _save_damaged_files(old, path, saved_folder)
+                report = _build(path, saved_folder / path.name, key, fill, marker)
             except BaseException:
-                shutil.rmtree(kept)  # the original is untouched
+                shutil.rmtree(saved_folder)  # the original is untouched
                 raise
             _install(old, path)
-        if any(kept.iterdir()):
-            report.summary += f"; the damaged files are kept in {kept}"
+        if any(saved_folder.iterdir()):
+            report.summary += f"; the damaged files are kept in {saved_folder}"
         else:
-            kept.rmdir()
+            saved_folder.rmdir()
     except OSError as error:
         raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
     return report
@@ -168,7 +168,7 @@ def _busy(path: Path) -> BusyError:
     )
 
 
-def _keep(old: BinaryIO | None, path: Path, folder: Path) -> None:
+def _save_damaged_files(old: BinaryIO | None, path: Path, folder: Path) -> None:
     """Copy the damaged database, open as `old`, and its WAL or journal into `folder`."""
     if old is not None:
         _copy(old, folder / path.name)  # closing a second descriptor would drop the lock
@@ -196,14 +196,14 @@ def _copy(source: BinaryIO, path: Path) -> None:
         sync_to_disk(target.fileno())
 
 
-def _reading(path: Path) -> BinaryIO:
+def _open_or_empty(path: Path) -> BinaryIO:
     return path.open("rb") if path.exists() else io.BytesIO()
 
 
 def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> SalvageReport:
     """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has."""
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
-    with _reading(copy) as old, _reading(_sibling(copy, "-wal")) as wal:
+    with _open_or_empty(copy) as old, _open_or_empty(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())
         if ready.exists() and _was_removed(path, pages, marker):
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
@@ -216,7 +216,10 @@ def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> Sal
 
 
 def _was_removed(path: Path, pages: Pages, marker: str) -> bool:
-    """Return whether the database is gone. Otherwise it may be newer than an earlier rebuild's result."""
+    """Return whether an interrupted rebuild had already deleted the database, so that its result can be installed.
+
+    A database that is still there may have newer writes. It is recognized by having the table `marker`.
+    """
     if not (path.exists() and path.stat().st_size and pages.is_readable()):
         return True
     found = Salvage(pages, ())  # an application may have created a new file at this path

@@ -11,7 +11,7 @@ from meshnode.model.blobs import Blob
 T = TypeVar("T")
 
 DIFFERENCES_NAMED: Final = 100  # further ones are only counted
-MENDED_AT_ONCE: Final = 10_000  # limit per kind of damage in one round of repair
+REPAIRED_AT_ONCE: Final = 10_000  # limit per kind of damage in one round of repair
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -30,17 +30,24 @@ class Repairable(msgspec.Struct):
     damaged: list[int] = []  # positions of unreadable or wrongly signed events
     mislabelled: list[int] = []  # positions whose columns do not match the event
     watermarks: list[tuple[int, int]] = []  # too high; by site and table
-    last: int = 0  # the last log position, if the next position is not above it
-    clock: bool = False  # the clock is behind the log
-    counted: bool = False  # the event counters are wrong
-    metered: bool = False  # the counters of held events are wrong
+    last_position: int = 0  # the last log position, if the next position is not above it
+    clock_behind: bool = False  # the clock is behind the log
+    log_counts_wrong: bool = False
+    held_counts_wrong: bool = False  # those of the events that wait for their table
     streams: int = 0  # damaged delivery streams and requests
     files: set[int] = set()  # adopted files whose rows differ from their base
     blobs: list[Blob] = []  # those with damaged chunks
 
     def __bool__(self) -> bool:
+        """Return whether there is anything to repair."""
         in_log = (self.gaps, self.damaged, self.mislabelled)
-        in_counters = (self.watermarks, self.last, self.clock, self.counted, self.metered)
+        in_counters = (
+            self.watermarks,
+            self.last_position,
+            self.clock_behind,
+            self.log_counts_wrong,
+            self.held_counts_wrong,
+        )
         return any((*in_log, *in_counters, self.rows, self.streams, self.blobs, self.files))
 
     def text(self) -> str:
@@ -54,7 +61,7 @@ class Repairable(msgspec.Struct):
             (self.streams, "streams"),
             (len(self.blobs), "blobs"),
             (len(self.files), "adopted files"),
-            (self.clock + bool(self.last) + self.counted + self.metered, "counters"),
+            (self.clock_behind + bool(self.last_position) + self.log_counts_wrong + self.held_counts_wrong, "counters"),
         )
         return ", ".join(f"{count} {what}" for count, what in parts if count)
 
@@ -65,14 +72,14 @@ class Findings(msgspec.Struct):
     events: int = 0
     tables: int = 0
     rows: int = 0
-    given: int = 0  # clocks, values and watermarks whose events are no longer retained
+    assumed: int = 0  # clocks, values and watermarks whose events are no longer retained
     count: int = 0  # all differences, including unlisted ones
     differences: list[Difference] = []
-    mendable: Repairable = msgspec.field(default_factory=Repairable)
+    repairable: Repairable = msgspec.field(default_factory=Repairable)
     needs_rebuild: bool = False
     damaged_files: bool = False  # an adopted file needs a rebuild
 
-    def damaged(self, where: str, what: str) -> None:
+    def require_rebuild(self, where: str, what: str) -> None:
         """Note damage that only a rebuild of the database repairs."""
         self.needs_rebuild = True
         self.add_difference("", where, what)
@@ -84,7 +91,7 @@ class Findings(msgspec.Struct):
             self.differences.append(Difference(table, where[:200], what[:300]))
 
 
-def note(found: list[T], item: T) -> None:
+def append_bounded(items: list[T], item: T) -> None:
     """Append an item unless the list is full."""
-    if len(found) < MENDED_AT_ONCE:
-        found.append(item)
+    if len(items) < REPAIRED_AT_ONCE:
+        items.append(item)

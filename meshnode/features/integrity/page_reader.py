@@ -52,21 +52,24 @@ class Pages:
     """A database file, overlaid with the committed frames of its WAL."""
 
     def __init__(self, file: BinaryIO, wal: BinaryIO, size: int, key: bytes | None) -> None:
-        self._file, self._wal, self._size, self.key = file, wal, size, key
+        self._file = file
+        self._wal = wal
+        self._page_size = size
+        self.key = key  # None for a file that is not encrypted
         self._frames, committed = _wal_index(wal, size)
         self.count = committed or -(-file.seek(0, 2) // size)  # rounded up, for a truncated last page
-        self._usable = size - _IV_BYTES - _MAC_BYTES if key else size
+        self._usable_size = size - _IV_BYTES - _MAC_BYTES if key else size
         self._mac_key = self._find_mac_key(key) if key else None
         self._header = self._read_header()
         if self._header and not key:
-            self._usable -= self._header[20]  # the bytes reserved at the end of each page
+            self._usable_size -= self._header[20]  # the bytes reserved at the end of each page
         self.encoding = str(self.pragmas().get("encoding", "UTF-8"))
 
     @classmethod
     def detect(cls, file: BinaryIO, wal: BinaryIO, key: bytes) -> Pages:
         """Choose the page size and encryption that fit the pages best, since the header may be lost."""
         candidates = [*(cls(file, wal, size, None) for size in _PAGE_SIZES), cls(file, wal, _PAGE_SIZES[0], key)]
-        return max(candidates, key=cls._evidence)
+        return max(candidates, key=cls._fit_score)
 
     def is_readable(self) -> bool:
         """Return whether any page parses. If none does, the page size and encryption are unknown."""
@@ -79,7 +82,7 @@ class Pages:
         vacuum, encoding, version, incremental, application = struct.unpack_from(">IIiIi", self._header, 52)
         return {
             "encoding": _ENCODINGS.get(encoding, "UTF-8"),
-            "auto_vacuum": bool(vacuum) + bool(vacuum and incremental),
+            "auto_vacuum": bool(vacuum) + bool(vacuum and incremental),  # 0: none, 1: full, 2: incremental
             "user_version": version,
             "application_id": application,
         }
@@ -100,9 +103,10 @@ class Pages:
 
     def tree_page(self, no: int) -> TreePage | None:
         """Return a b-tree page, or None if the page is not one."""
-        data, start = self._read(no), _HEADER_BYTES if no == 1 else 0
+        data = self._read(no)
+        start = _HEADER_BYTES if no == 1 else 0
         try:
-            kind, _, count, content, _, last = struct.unpack_from(">BHHHBI", data, start)
+            kind, _, count, content_start, _, rightmost_child = struct.unpack_from(">BHHHBI", data, start)
             interior = kind in (_INDEX_INTERIOR, _TABLE_INTERIOR)
             start += 12 if interior else 8
             cells = struct.unpack_from(f">{count}H", data, start)
@@ -111,20 +115,20 @@ class Pages:
         if not (interior or kind in (_INDEX_LEAF, _TABLE_LEAF)):
             return None
         # The cells must start after their pointers and within the page. An offset of 0 stands for 65536.
-        if not start + 2 * count <= (content or 65536) <= self._usable:
+        if not start + 2 * count <= (content_start or 65536) <= self._usable_size:
             return None
-        children = (*(int.from_bytes(data[at : at + 4]) for at in cells), last) if interior else ()
+        children = (*(int.from_bytes(data[at : at + 4]) for at in cells), rightmost_child) if interior else ()
         return TreePage(data, kind, cells, children)
 
     def cells(self, page: TreePage) -> Iterator[Cell | None]:
         """Yield the rows on a page, with None for each unreadable one."""
         for at in page.cells if page.kind != _TABLE_INTERIOR else ():
             try:
-                yield self._cell(page, at)
+                yield self._decode_cell(page, at)
             except (IndexError, ValueError, struct.error):
                 yield None
 
-    def _cell(self, page: TreePage, at: int) -> Cell:
+    def _decode_cell(self, page: TreePage, at: int) -> Cell:
         """Decode the cell at an offset: a child pointer if any, the size, a rowid if any, and the payload."""
         size, at = _varint(page.data, at + 4 if page.children else at)
         rowid = None
@@ -142,18 +146,18 @@ class Pages:
             data = self._read(overflow)
             payload += data[4:]
             overflow = int.from_bytes(data[:4])
-        return Cell(rowid, _record(bytes(payload[:size]), self.encoding))
+        return Cell(rowid, _decode_record(bytes(payload[:size]), self.encoding))
 
     def _local_bytes(self, page: TreePage, size: int) -> int:
         """Return how much of a payload is stored in its cell (file format §1.6)."""
-        most = self._usable - 35 if page.has_rowids else (self._usable - 12) * 64 // 255 - 23
+        most = self._usable_size - 35 if page.has_rowids else (self._usable_size - 12) * 64 // 255 - 23
         if size <= most:
             return size
-        least = (self._usable - 12) * 32 // 255 - 23
-        local = least + (size - least) % (self._usable - 4)
+        least = (self._usable_size - 12) * 32 // 255 - 23
+        local = least + (size - least) % (self._usable_size - 4)
         return local if local <= most else least
 
-    def _evidence(self) -> tuple[int, int]:
+    def _fit_score(self) -> tuple[int, int]:
         """Count the sampled pages that confirm this page size, and those that merely parse.
 
         Pages also parse under any multiple of their size. But SQLite fills a page from its end, so only the true size
@@ -162,10 +166,11 @@ class Pages:
         pages, confirmed = list(filter(None, map(self.tree_page, self._sample()))), 0
         for page in pages:
             last = max(page.cells, default=0)
-            confirmed += last >= self._size // 2 and any(self.cells(page._replace(cells=(last,))))
+            confirmed += last >= self._page_size // 2 and any(self.cells(page._replace(cells=(last,))))
         return confirmed, len(pages)
 
     def _sample(self) -> set[int]:
+        """Return the numbers of the first pages, and of about as many spread evenly over the file."""
         spread = range(1, self.count + 1, max(self.count // _SAMPLE_PAGES, 1))
         return {*range(1, min(self.count, _SAMPLE_PAGES) + 1), *spread}
 
@@ -175,34 +180,37 @@ class Pages:
         valid = len(header) == _HEADER_BYTES and header.startswith(_MAGIC) and header[21:24] == b"\x40\x20\x20"
         return header if valid else b""
 
-    def _stored(self, no: int) -> bytes:
+    def _read_raw(self, no: int) -> bytes:
         """Return a page as it is on disk, from the WAL if that has a newer version."""
         if not 0 < no <= self.count:
             return b""
-        file, offset = (self._wal, self._frames[no]) if no in self._frames else (self._file, (no - 1) * self._size)
+        file, offset = (self._wal, self._frames[no]) if no in self._frames else (self._file, (no - 1) * self._page_size)
         file.seek(offset)
-        return file.read(self._size)
+        return file.read(self._page_size)
 
     def _read(self, no: int) -> bytes:
         """Return the usable bytes of a page, or none if it is missing or fails authentication."""
-        data = self._stored(no)
+        data = self._read_raw(no)
         if not self.key:
-            return data[: self._usable]
-        if len(data) < self._size or (self._mac_key and not self._is_authentic(no, self._mac_key)):
+            return data[: self._usable_size]
+        if len(data) < self._page_size or (self._mac_key and not self._is_authentic(no, self._mac_key)):
             return b""
         prefix = _MAGIC if no == 1 else b""  # the salt is stored in its place
-        cipher = Cipher(algorithms.AES(self.key), modes.CBC(data[self._usable : -_MAC_BYTES]))
-        return prefix + cipher.decryptor().update(data[len(prefix) : self._usable])
+        cipher = Cipher(algorithms.AES(self.key), modes.CBC(data[self._usable_size : -_MAC_BYTES]))
+        return prefix + cipher.decryptor().update(data[len(prefix) : self._usable_size])
 
     def _find_mac_key(self, key: bytes) -> bytes | None:
-        """Return None if the salt is lost: pages then decrypt, but cannot be authenticated."""
-        salt = bytes(byte ^ 0x3A for byte in self._stored(1)[:_SALT_BYTES])
+        """Derive the HMAC key from the file's salt, with SQLCipher's parameters.
+
+        Return None if it fits no page. The salt is then lost, and pages decrypt but cannot be authenticated.
+        """
+        salt = bytes(byte ^ 0x3A for byte in self._read_raw(1)[:_SALT_BYTES])
         mac_key = hashlib.pbkdf2_hmac("sha512", key, salt, 2, len(key))
         return mac_key if any(self._is_authentic(no, mac_key) for no in self._sample()) else None
 
     def _is_authentic(self, no: int, mac_key: bytes) -> bool:
         """Check SQLCipher's HMAC, which covers a page and its number, but not the salt at the start of the file."""
-        data = self._stored(no)
+        data = self._read_raw(no)
         message = data[_SALT_BYTES if no == 1 else 0 : -_MAC_BYTES] + no.to_bytes(4, "little")
         return hmac.compare_digest(hmac.digest(mac_key, message, "sha512"), data[-_MAC_BYTES:])
 
@@ -242,21 +250,21 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
     return value << 8 | data[at + 8], at + 9
 
 
-def _record(payload: bytes, encoding: str) -> list[Any]:
+def _decode_record(payload: bytes, encoding: str) -> list[Any]:
     """Decode the values of a row (§2.1)."""
     header_end, at = _varint(payload, 0)
     values, start = [], header_end
     while at < header_end:
         serial, at = _varint(payload, at)
         size = (serial - 12) // 2 if serial >= 12 else _FIXED_BYTES[serial]
-        values.append(_value(serial, payload[start : start + size], encoding))
+        values.append(_decode_value(serial, payload[start : start + size], encoding))
         start += size
     if start != len(payload) or not values:
         raise ValueError("record does not fill its cell")
     return values
 
 
-def _value(serial: int, data: bytes, encoding: str) -> Any:
+def _decode_value(serial: int, data: bytes, encoding: str) -> Any:
     """Decode a value by its serial type (§2.1).
 
     0 is NULL, 1 to 6 are integers, 7 is a float, and 8 and 9 are the constants 0 and 1. From 12 on, even types are

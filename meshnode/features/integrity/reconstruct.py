@@ -57,9 +57,9 @@ def reconstruct(context: Context, tx: Tx, row: SurvivingRow, rank: Rank) -> Even
     # SQLite stores True and False as 1 and 0.
     booleans = {name: bool(value) if value in (0, 1) else value for name, value in values.items()}
     payloads = (None,) if rank == row.state.tombstone else (values, booleans)
-    for ancestry, columns in (
-        (cell, each) for cell in _likely_ancestry(context, tx, row, rank, values) for each in payloads
-    ):
+    ancestries = _likely_ancestry(context, tx, row, rank, values)
+    guesses = ((ancestry, columns) for ancestry in ancestries for columns in payloads)
+    for ancestry, columns in guesses:
         with suppress(MeshError):
             event = author_event(
                 context.key,
@@ -85,14 +85,17 @@ def _likely_ancestry(
     The first guess is none. The others follow from the row's earlier events, one for each way of making a write.
     """
     yield None
-    start, table = periods(context, tx).start(rank), context.destination(tx, row.entry)
+    start = periods(context, tx).start(rank)  # None if the device did not record ancestry at that time
+    table = context.destination(tx, row.entry)
     if start is None or table is None or rank == row.state.tombstone:
         return
     with suppress(MeshError):  # those events may be damaged too
         logged = event_log.of_row(tx, table.no, encode_key(row.key), annotations=True)
         earlier = [each for _, each in logged if each.rank < rank]
         change = LocalChange(row.entry.schema, row.entry.name, row.key, values)
-        for view in (API_VIEW, View(edits=None), View()) if earlier or table.merge_rules else ():
+        if not (earlier or table.merge_rules):
+            return  # there was nothing to replace
+        for view in (API_VIEW, View(edits=None), View()):
             yield AncestryWriter(context, tx, start, view).cell_after(row.entry, table, earlier, change)
 
 

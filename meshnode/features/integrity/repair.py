@@ -34,14 +34,14 @@ _WORK: Final = "mend"
 class RepairJob:
     """Call `step` until it returns False, each time on the writer thread."""
 
-    def __init__(self, context: Context, found: Repairable) -> None:
+    def __init__(self, context: Context, damage: Repairable) -> None:
         self._context = context
-        self._found = found
+        self._damage = damage
         self._log_done = False
         by_table: defaultdict[int, set[bytes]] = defaultdict(set)
-        for table_no, key_bytes in found.rows:
+        for table_no, key_bytes in damage.rows:
             by_table[table_no].add(key_bytes)
-        self._left = sorted(by_table.items())  # the tables still to repair, each with its row keys
+        self._remaining = sorted(by_table.items())  # the tables still to repair, each with its row keys
 
     def step(self) -> bool:
         """Run one transaction and return whether work remains. Raises BusyError while rows are being rewritten."""
@@ -50,48 +50,51 @@ class RepairJob:
         if not self._log_done:
             self._context.transact(self._repair_log)
             self._log_done = True
-        elif self._left and not self._context.transact(self._repair_rows):
-            del self._left[0]
-        return bool(self._left)
+        elif self._remaining:
+            table_has_more = self._context.transact(self._repair_rows)
+            if not table_has_more:
+                del self._remaining[0]
+        return bool(self._remaining)
 
     # --- the log and its counters
 
     def _repair_log(self, tx: Tx) -> None:
         """Remove what is damaged, ask peers for the history again, and correct the counters that depend on the log."""
-        context, found = self._context, self._found
-        for position in found.mislabelled:
+        context, damage = self._context, self._damage
+        for position in damage.mislabelled:
             _restore_log_columns(context, tx, position)
-        if found.damaged or found.gaps:
+        if damage.damaged or damage.gaps:
             abandon(context, tx)
-            event_log.remove(tx, found.damaged)
-            removed_ranges.record(tx, found.damaged, removed_ranges.LOST)
-            for first, last in found.gaps:
+            event_log.remove(tx, damage.damaged)
+            removed_ranges.record(tx, damage.damaged, removed_ranges.LOST)
+            for first, last in damage.gaps:
                 removed_ranges.record_lost(tx, first, last)
             history_gaps.record_loss(tx, context.clock.physical)
-        for group in found.watermarks:
+        for group in damage.watermarks:
             watermarks.forget_group(tx, *group)
-        if found.damaged or found.gaps or found.watermarks:
+        if damage.damaged or damage.gaps or damage.watermarks:
             for peer_no in history_requests.peers_that_sent(tx):
                 request_history(context, tx, peer_no)
-        if found.counted or found.mislabelled:
+        if damage.log_counts_wrong or damage.mislabelled:
             event_counts.recount(tx)
-        if found.metered or found.damaged or found.mislabelled:
+        if damage.held_counts_wrong or damage.damaged or damage.mislabelled:
             held.recount(tx)
-        context.counters.next_position = max(context.next_position, found.last + 1)
+        context.counters.next_position = max(context.next_position, damage.last_position + 1)
         meta.write(tx, meta.NEXT_POSITION, context.next_position)
         meta.write_clock(tx, context.clock)
-        for blob in found.blobs:
+        for blob in damage.blobs:
             discard_damaged(context, tx, blob)
-        if found.streams:
+        if damage.streams:
             reset_streams(context, tx)
-        if found:
-            context.record_notice(tx, MENDED, None, f"`check --repair` repaired {found.text()}")
+        if damage:
+            context.record_notice(tx, MENDED, None, f"`check --repair` repaired {damage.text()}")
 
     # --- rows
 
     def _repair_rows(self, tx: Tx) -> bool:
         """Repair one batch of the current table, and return whether it has more."""
-        context, (table_no, keys) = self._context, self._left[0]
+        context = self._context
+        table_no, keys = self._remaining[0]
         entry = context.tables.numbered(tx, table_no)
         destination = context.destination(tx, entry)
         if destination is None:
@@ -118,11 +121,11 @@ class _RowRepair(Rebuild):
         context, horizon = self._context, self._entry.horizon
 
         def stays(rank: Rank) -> bool:
-            site, hlc = rank[16:32], hlc_of_rank(rank)
+            hlc, site, event_id = hlc_of_rank(rank), rank[16:32], rank[32:]
             number = context.sites.find(tx, site)
             if number is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
                 return False  # no such event can have been applied here
-            return hlc < horizon or not event_log.contains(tx, number, hlc, rank[32:])
+            return hlc < horizon or not event_log.contains(tx, number, hlc, event_id)
 
         return partial_state(state, stays)
 

@@ -90,7 +90,7 @@ async def _repair(
     """Run `in_place`, preceded by `replace_file` and by rebuilds of adopted files if the damage requires them."""
     rebuilt: list[SalvageReport] = []
 
-    async def repair_rest() -> CheckReport:
+    async def repair_files_and_rows() -> CheckReport:
         if files := await run_in_thread_shielded(lambda: damaged_files(home, key)):
             async with suspended():
                 for file in files:
@@ -99,11 +99,11 @@ async def _repair(
 
     try:
         if not await run_in_thread_shielded(lambda: _needs_rebuild(home, key)):
-            return await repair_rest()
+            return await repair_files_and_rows()
     except (DamagedError, CorruptStateError):
-        pass
+        pass  # the repair in place has run into damage that needs a rebuild after all
     rebuilt.append(await replace_file())
-    return await repair_rest()
+    return await repair_files_and_rows()
 
 
 def _with_rebuilds(report: CheckReport, rebuilt: list[SalvageReport]) -> CheckReport:
@@ -128,13 +128,14 @@ def _needs_rebuild(home: Home, key: SiteKey) -> bool:
     file, findings = database_of(home, key), Findings()
     try:
         with closing(file.reader()) as reader, reader.snapshot() as tx:
-            found = migrations.format_of(tx)
-            if found > migrations.FORMAT or (found and _is_foreign(tx, key)):
+            db_format = migrations.format_of(tx)
+            if db_format > migrations.FORMAT or (db_format and _is_foreign(tx, key)):
                 return False  # opening it gives the right error
             check_file(tx, file.sqlite, findings)
-            if findings.needs_rebuild or found <= 0 or meta.read(tx, meta.SITE) != key.site:
+            if findings.needs_rebuild or db_format <= 0 or meta.read(tx, meta.SITE) != key.site:
                 return True
-            return found == migrations.FORMAT and bool(state_faults(tx, file.sqlite) or stored_fault(tx))
+            # The internal state of an older format cannot be checked until it has been migrated.
+            return db_format == migrations.FORMAT and bool(state_faults(tx, file.sqlite) or stored_fault(tx))
     except UNREADABLE:
         return True
 
@@ -144,6 +145,7 @@ def _is_foreign(tx: Tx, key: SiteKey) -> bool:
     site = meta.read(tx, meta.SITE)
     if meta.read(tx, meta.PROJECTION) is not None:
         return True
+    # A different site id that is not in the keyring is a garbled value, not another device.
     return site != key.site and bool(tx.execute("SELECT 1 FROM meshnode_keyring WHERE site = ?", (site,)).fetchall())
 
 

@@ -30,18 +30,18 @@ async def check_and_repair(
             f"runs this node, then {REPAIR_ADVICE}"
         )
     for _ in range(ROUNDS):
-        if not found.mendable:
+        if not found.repairable:
             break
-        mendable = found.mendable
-        job = await storage.write(lambda engine, mendable=mendable: RepairJob(engine.context, mendable))  # type: ignore[misc]
+        damage = found.repairable
+        job = await storage.write(lambda engine, damage=damage: RepairJob(engine.context, damage))  # type: ignore[misc]
         while await storage.write(lambda _, job=job: job.step()):  # type: ignore[misc]
             pass
-        for start in range(0, len(mendable.rows), BATCH_EVENTS):
-            keys = mendable.rows[start : start + BATCH_EVENTS]
+        for start in range(0, len(damage.rows), BATCH_EVENTS):
+            keys = damage.rows[start : start + BATCH_EVENTS]
             await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
-        for no in sorted(mendable.files):
+        for no in sorted(damage.files):
             await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
-        if mendable.streams or mendable.gaps or mendable.damaged:
+        if damage.streams or damage.gaps or damage.damaged:
             await reconnect()
         found = await check()
     return view_of(found, first)
@@ -49,18 +49,18 @@ async def check_and_repair(
 
 def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
     """Build a report. Differences that were in `before` and are now gone are listed as repaired."""
-    left = {(each.table, each.where) for each in found.differences}
-    gone = [each for each in before.differences if (each.table, each.where) not in left] if before else []
+    remaining = {(each.table, each.where) for each in found.differences}
+    repaired = [each for each in before.differences if (each.table, each.where) not in remaining] if before else []
     return CheckReport(
         events=found.events,
         tables=found.tables,
         rows=found.rows,
-        given=found.given,
+        given=found.assumed,
         count=found.count,
         differences=_views(found.differences),
-        mended=max(before.count - found.count, len(gone)) if before else 0,
-        mendings=_views(gone),
-        mendable=bool(found.mendable) or found.needs_rebuild or found.damaged_files,
+        mended=max(before.count - found.count, len(repaired)) if before else 0,
+        mendings=_views(repaired),
+        mendable=bool(found.repairable) or found.needs_rebuild or found.damaged_files,
     )
 
 

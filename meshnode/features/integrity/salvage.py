@@ -80,7 +80,11 @@ class Rebuilder:
         key: SiteKey,
         progress: Callable[[int], None] = lambda _events: None,
     ) -> None:
-        self._source, self._manifest, self._env, self._key, self._progress = source, manifest, env, key, progress
+        self._source = source
+        self._manifest = manifest
+        self._env = env
+        self._key = key
+        self._progress = progress
         self._copier = TableCopier(source, manifest.schema, env.sqlite)
         self._report = SalvageReport()
 
@@ -148,6 +152,7 @@ class Rebuilder:
             insert(tx, self._env.sqlite, table, row)
 
     def _restore_settings(self, tx: Tx) -> None:
+        """Copy the tables of settings, and report those that neither the damaged file nor the manifest has."""
         for table in ("meshnode_tables", "meshnode_forgotten", "meshnode_addresses", "meshnode_adopted"):
             self._copy_settings(tx, table)
         self._restore_unreadable_renames(tx)
@@ -190,25 +195,30 @@ class Rebuilder:
         for why in (removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.FORGOTTEN):
             if why in reasons:
                 removed_ranges.record(tx, [context.counters.allocate_position()], why)
-        known = {entry.text for entry in context.tables.known(tx)}
+        tables_before_replay = {entry.text for entry in context.tables.known(tx)}
         self._describe_log(LogSalvage(context, tx, self._source, self._progress).run())
-        self._copy_settings(tx, "meshnode_history_gaps")
-        has_gaps = tx.execute("SELECT 1 FROM meshnode_history_gaps").fetchall()
-        lost_gaps = not has_gaps and reasons & {removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.LOST}
-        if lost_gaps or self._source.damaged & {"meshnode_log", "meshnode_history_gaps"}:
-            history_gaps.record_loss(tx, max(context.clock.physical, self._env.wall_ms()))
+        self._restore_history_gaps(context, tx, reasons)
         context.notices = NoticeBuffer()  # the replay only repeats old notices
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
         bundles.mark_exported(tx, context.next_position - 1)
         replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
         announce_after_loss(context, tx)
         for entry in context.tables.known(tx):
-            if entry.text not in known and self._is_lost("meshnode_tables"):
+            # Only its events show that this table exists. It may have been private, so it must not be shared.
+            if entry.text not in tables_before_replay and self._is_lost("meshnode_tables"):
                 context.tables.set_class(tx, entry, TableClass.PRIVATE)
                 self._report_loss(
                     f"the settings of table {entry.text!r}: it stays private until you run `meshnode table add` and "
                     "`meshnode table class` for it"
                 )
+
+    def _restore_history_gaps(self, context: Context, tx: Tx, removal_reasons: set[Any]) -> None:
+        """Copy the known gaps in the history. If there may be others, mark all history up to now as incomplete."""
+        self._copy_settings(tx, "meshnode_history_gaps")
+        has_gaps = tx.execute("SELECT 1 FROM meshnode_history_gaps").fetchall()
+        expects_gaps = removal_reasons & {removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.LOST}
+        if (expects_gaps and not has_gaps) or self._source.damaged & {"meshnode_log", "meshnode_history_gaps"}:
+            history_gaps.record_loss(tx, max(context.clock.physical, self._env.wall_ms()))
 
     def _describe_log(self, tally: LogTally) -> None:
         self._report.summary = f"salvaged {pluralize(tally.read, 'event')}"
@@ -261,26 +271,28 @@ class Rebuilder:
 
     def _restore_conflicts(self, context: Context, tx: Tx) -> None:
         """Copy the readable conflicts, with the user's decisions, over those that replaying the log has produced."""
-        kept = conflict_store.last_change(tx)
+        last_change = conflict_store.last_change(tx)
         tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")
         for row in self._source.rows(tx, "meshnode_conflicts"):
             try:
                 with tx.savepoint():
                     # A conflict that the replay has not derived again may have the only copy of its values.
                     row["derived"] = tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (row["id"],)).rowcount
+                    # Row numbers, log positions and site numbers are all different in the new database.
                     row["no"] = None
                     row["position"] = next(event_log.positions_of(tx, [row["ours"]]), 1)
                     row["their_no"] = context.sites.find(tx, row["theirs"][16:32])
                     if not (insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])):
                         raise ValueError("damaged conflict")
-                    kept = max(kept, row["change"])
+                    last_change = max(last_change, row["change"])
             except UNREADABLE:
                 self._source.damaged.add("meshnode_conflicts")
-        meta.write(tx, meta.NEXT_CONFLICT_CHANGE, kept + 1)
+        meta.write(tx, meta.NEXT_CONFLICT_CHANGE, last_change + 1)
         if "meshnode_conflicts" in self._source.damaged:
             self._report_loss("entries of the conflict ledger may be missing; the other author of each still has it")
 
     def _restore_adoption(self, context: Context, tx: Tx) -> None:
+        """Restore the list of adopted files, their conflicts and any unsigned writes, and report what is lost."""
         source = self._source
         salvage_adopted.restore_files(context, tx, source, self._manifest)
         salvage_adopted.restore_file_conflicts(context, tx, source)
@@ -297,6 +309,7 @@ class Rebuilder:
                 )
 
     def _finish(self, context: Context, tx: Tx) -> None:
+        """Create triggers and search indexes, clear the change feed that the replay filled, and record a notice."""
         # Triggers come last: they already fired when the restored rows were first written.
         self._report.losses += self._copier.create_all(tx, "trigger")
         for _, table in queries.registered_tables(tx):

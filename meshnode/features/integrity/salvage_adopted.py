@@ -27,12 +27,13 @@ from meshnode.store.tables.manifest import Manifest
 def restore_files(context: Context, tx: Tx, source: Salvage, manifest: Manifest) -> None:
     """List the adopted files again, without their base rows, so that each is reconciled with the store."""
     stored = {row["no"]: row for row in source.rows(tx, "meshnode_files")}
-    listed = {row["no"]: row for row in manifest.rows.get("meshnode_files", ())}
-    for no, row in (stored | listed).items():  # the manifest is authenticated, so its path and options win
-        state = _state_of(stored.get(no, {}))
+    in_manifest = {row["no"]: row for row in manifest.rows.get("meshnode_files", ())}
+    for no, row in (stored | in_manifest).items():  # the manifest is authenticated, so its path and options win
+        state = _reset_state(stored.get(no, {}))
+        is_garbage = not state and "meshnode_files" in manifest.rows and no not in in_manifest
         try:
             decode_options(row["options"])
-            if type(row["path"]) is not str or (no not in listed and "meshnode_files" in manifest.rows and not state):
+            if type(row["path"]) is not str or is_garbage:
                 raise ValueError("damaged entry")
         except UNREADABLE:
             source.damaged.add("meshnode_files")
@@ -40,7 +41,7 @@ def restore_files(context: Context, tx: Tx, source: Salvage, manifest: Manifest)
         insert(tx, context.env.sqlite, "meshnode_files", row | {"state": state})
 
 
-def _state_of(row: dict[str, Any]) -> bytes | None:
+def _reset_state(row: dict[str, Any]) -> bytes | None:
     """Return a file's stored state, reset so that it is compared afresh, or None if it is unreadable.
 
     The user's answers and any pending erasure are kept. The file waits for a peer, because it may have rows that peers
@@ -48,8 +49,12 @@ def _state_of(row: dict[str, Any]) -> bytes | None:
     """
     with suppress(*UNREADABLE):
         state = msgspec.msgpack.decode(row["state"], type=FileState)
-        state.position, state.planned, state.note, state.problem = Position(), None, None, ""
-        state.wait, state.awaits_peer, state.modified_ms, state.note_before_match = Wait.NONE, True, 0, None
+        state.position = Position()
+        state.planned = state.note = state.note_before_match = None
+        state.problem = ""
+        state.modified_ms = 0
+        state.wait = Wait.NONE
+        state.awaits_peer = True
         state.was_ahead = True
         return msgspec.msgpack.encode(state)
     return None
@@ -75,6 +80,7 @@ def restore_file_conflicts(context: Context, tx: Tx, source: Salvage) -> None:
 
 def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:
     """Copy the queue of unsigned writes of a store that is inside an adopted file."""
+    # The queue has one column per part of the longest key: k0, k1 and so on. A new one has only k0.
     for at in range(1, max((len(table.key) for table in _old_tables(context, tx)), default=1)):
         tx.execute(f"ALTER TABLE meshnode_captured ADD COLUMN k{at}")
     for row in source.rows(tx, "meshnode_captured"):
@@ -93,7 +99,7 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
         for table in tables:
             tx.execute(
                 f"CREATE TEMP TABLE meshnode_kept_{table.no} AS SELECT {_columns(table)} FROM {table.quoted}"  # noqa: S608
-                f" WHERE {_is_queued(table)}"
+                f" WHERE {_queued_condition(table)}"
             )
     yield
     with context.transaction() as tx:
@@ -101,7 +107,7 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
             kept = f"temp.meshnode_kept_{table.no}"
             key = ", ".join(quote(column.name) for column in table.key)
             tx.execute(
-                f"DELETE FROM {table.quoted} WHERE {_is_queued(table, 'gone')}"  # noqa: S608
+                f"DELETE FROM {table.quoted} WHERE {_queued_condition(table, 'gone')}"  # noqa: S608
                 f" OR ({key}) IN (SELECT {key} FROM {kept})"
             )
             sql = f"INSERT OR REPLACE INTO {table.quoted} ({_columns(table)}) SELECT * FROM {kept}"  # noqa: S608
@@ -118,7 +124,8 @@ def _columns(table: ReplicatedTable) -> str:
     return ", ".join(map(quote, [*(column.name for column in table.key), *table.columns]))
 
 
-def _is_queued(table: ReplicatedTable, condition: str = "1") -> str:
+def _queued_condition(table: ReplicatedTable, condition: str = "1") -> str:
     """Return an SQL condition for the rows of a table that have an unsigned write matching `condition`."""
-    key, places = ", ".join(quote(each.name) for each in table.key), ", ".join(f"k{at}" for at in range(len(table.key)))
-    return f"({key}) IN (SELECT {places} FROM meshnode_captured WHERE table_no = {table.no} AND {condition})"  # noqa: S608
+    key = ", ".join(quote(each.name) for each in table.key)
+    queued_key = ", ".join(f"k{at}" for at in range(len(table.key)))
+    return f"({key}) IN (SELECT {queued_key} FROM meshnode_captured WHERE table_no = {table.no} AND {condition})"  # noqa: S608

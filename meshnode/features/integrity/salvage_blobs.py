@@ -23,11 +23,12 @@ def copy_blobs(context: Context, tx: Tx, source: Salvage) -> None:
         if tx.execute(f"DELETE FROM {table} WHERE {mistyped(tx, table)}").rowcount:  # noqa: S608
             source.damaged.add(table)
     tx.execute("DELETE FROM meshnode_blobs WHERE size NOT BETWEEN 0 AND ?", (ATTACHMENT_BYTES,))
-    _address_orphans(tx)
+    _recreate_lost_entries(tx)
     for stored in content.known(tx):
         damaged = content.damaged_chunks(tx, stored)
         content.drop_chunks(tx, stored, damaged)
-        source.damaged.update(_TABLES[1:] if damaged else ())
+        if damaged:
+            source.damaged.add("meshnode_blob_chunks")
 
 
 def refill_values(context: Context, tx: Tx) -> None:
@@ -37,7 +38,7 @@ def refill_values(context: Context, tx: Tx) -> None:
             refill_from_rows(context, tx, stored)
 
 
-def _address_orphans(tx: Tx) -> None:
+def _recreate_lost_entries(tx: Tx) -> None:
     """Recreate lost blob entries by hashing their chunks. If a chunk is lost too, no event will match the hash."""
     found = tx.execute(
         "SELECT blob_no, total(length(data)) FROM meshnode_blob_chunks"

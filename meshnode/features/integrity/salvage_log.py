@@ -35,7 +35,10 @@ class LogSalvage:
     """Replays the verified events through the ingest pipeline, in HLC order, without writing to replicated tables."""
 
     def __init__(self, context: Context, tx: Tx, source: Salvage, progress: Callable[[int], None]) -> None:
-        self._context, self._tx, self._source, self._progress = context, tx, source, progress
+        self._context = context
+        self._tx = tx
+        self._source = source
+        self._progress = progress
         self._tally = LogTally()
 
     def run(self) -> LogTally:
@@ -48,12 +51,16 @@ class LogSalvage:
             self._reconstruct_own()
             self._replay()
         self._tx.execute("DROP TABLE temp.meshnode_salvaged")
+        self._restore_row_states()
+        return self._tally
+
+    def _restore_row_states(self) -> None:
+        """Replace the replayed clocks by the stored ones, which also cover evicted and lost events."""
         for row, stored in self._rows():
-            # Stored clocks also cover evicted and lost events. Without their values they would block the refetch.
-            if row.shown is not None or not row.state.exists or row.entry.text not in self._source.damaged:
+            has_lost_values = row.state.exists and row.shown is None and row.entry.text in self._source.damaged
+            if not has_lost_values:  # otherwise its clocks would make the refetched events look already applied
                 row_states.save(self._tx, [stored])
                 row_heads.set_sole_run(self._tx, stored[0], b"")  # the state may name events that were not replayed
-        return self._tally
 
     def _read_events(self) -> None:
         context = self._context
@@ -92,10 +99,8 @@ class LogSalvage:
                 self._source.damaged.add("meshnode_rows")
                 continue
             if key is not None and plausible and not held.is_forgotten(tx, destination.no, row["key"]):
-                yield (
-                    SurvivingRow(entry, key, state, rematerializer.shown([key[each.name] for each in destination.key])),
-                    stored,
-                )
+                shown = rematerializer.shown([key[column.name] for column in destination.key])
+                yield SurvivingRow(entry, key, state, shown), stored
 
     def _is_plausible(self, rank: Rank) -> bool:
         """Return whether a rank names a known member. Row states are unsigned, so this is the check for garbage."""
@@ -105,7 +110,8 @@ class LogSalvage:
         """Rebuild this device's lost events from the rows that name them, since no peer may have received them."""
         self._tally.own_missing = 0
         for row, rank in ((each, rank) for each, _ in self._rows() for rank in each.state.ranks()):
-            if split_clock(rank)[2] != self._context.site or "meshnode_log" not in self._source.damaged:
+            _, _, author = split_clock(rank)
+            if author != self._context.site or "meshnode_log" not in self._source.damaged:
                 continue
             if self._tx.execute("SELECT 1 FROM meshnode_salvaged WHERE rank = ?", (rank,)).fetchall():
                 continue

@@ -56,22 +56,22 @@ class Salvage:
             if len(cell.values) > len(names):
                 self.damaged.add(table)
             else:  # a row that predates ADD COLUMN is shorter
-                yield _named(cell, names, rowid)
+                yield _row_by_name(cell, names, rowid)
         if tree.broken:
             self.damaged.add(table)
-        certain = tree.broken and self._owns_orphans(tree)
-        if certain or verified:
+        owns_orphans = tree.broken and self._owns_orphans(tree)
+        if owns_orphans or verified:
             for cell in self._cells(None, self._orphans(has_rowids=tree.has_rowids)):
-                if len(cell.values) == len(names) or (certain and len(cell.values) < len(names)):
-                    yield _named(cell, names, rowid)
+                if len(cell.values) == len(names) or (owns_orphans and len(cell.values) < len(names)):
+                    yield _row_by_name(cell, names, rowid)
 
     def _read_schema(self, known: Sequence[SchemaObject]) -> dict[tuple[str, str], SchemaObject]:
         """Read the schema table. If it is damaged, fill its gaps from `known`, and then from orphaned pages."""
         cells = list(self._cells(SCHEMA, self._trees[SCHEMA].pages))
-        found = _objects(cells)
+        found = _schema_objects(cells)
         if self._trees[SCHEMA].broken or len(found) < len(cells) or SCHEMA in self.damaged:
             self.damaged.add(SCHEMA)
-            found += [*known, *_objects(self._cells(None, self._orphans(has_rowids=True)))]
+            found += [*known, *_schema_objects(self._cells(None, self._orphans(has_rowids=True)))]
         schema: dict[tuple[str, str], SchemaObject] = {}
         for each in found:
             schema.setdefault((each.type, each.name), each)
@@ -137,7 +137,7 @@ def attempt(tx: Tx, sqlite: ModuleType, sql: str, parameters: Sequence[Any] = ()
     return ""
 
 
-def _objects(cells: Iterable[Cell]) -> list[SchemaObject]:
+def _schema_objects(cells: Iterable[Cell]) -> list[SchemaObject]:
     return [SchemaObject(*cell.values) for cell in cells if is_schema_object(cell.values)]
 
 
@@ -156,7 +156,8 @@ def _layout(tx: Tx, table: str) -> tuple[list[str | None], str | None]:
     return list(stored.values()), next((name for name in _ROWID_NAMES if name not in taken), None)
 
 
-def _named(cell: Cell, names: Sequence[str | None], rowid: str | None) -> dict[str, Any]:
+def _row_by_name(cell: Cell, names: Sequence[str | None], rowid: str | None) -> dict[str, Any]:
+    """Map column names to a cell's values, skipping generated columns (None), and add the rowid under its name."""
     row = {name: value for name, value in zip(names, cell.values, strict=False) if name is not None}
     if rowid is not None:
         row[rowid] = cell.rowid

@@ -47,15 +47,15 @@ class DeletedRowExchange:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._storage = runtime.storage
-        self._live: Callable[[], Sequence[SessionDriver]] = tuple
+        self._open_drivers: Callable[[], Sequence[SessionDriver]] = tuple
         self._awaited: dict[tuple[SessionDriver, bytes], asyncio.Future[Sequence[LastValues]]] = {}
         self._serving: Counter[SessionDriver] = Counter()
         self._tasks = BackgroundTasks()
 
-    def start(self, live: Callable[[], Sequence[SessionDriver]]) -> None:
-        """Fetch in the background from now on. `live` returns the current connections."""
-        self._live = live
-        self._tasks.spawn(self._follow())
+    def start(self, open_drivers: Callable[[], Sequence[SessionDriver]]) -> None:
+        """Fetch in the background from now on. `open_drivers` returns the current connections."""
+        self._open_drivers = open_drivers
+        self._tasks.spawn(self._fetch_in_background())
 
     async def stop(self) -> None:
         """Stop fetching and answering."""
@@ -63,12 +63,16 @@ class DeletedRowExchange:
 
     async def fetch(self, driver: SessionDriver) -> bool:
         """Ask one member for what this device lacks. Return whether that must be repeated, or has changed anything."""
-        if FEATURE_DELETED not in driver.offered.features or not (rows := await self._wanted()):
+        if FEATURE_DELETED not in driver.offered.features:
             return False
-        return not await self._ask(driver, rows, ()) or await self._wanted() != rows
+        rows = await self._wanted()
+        if not rows:
+            return False
+        answered_all = await self._ask(driver, rows, asked=())
+        return not answered_all or await self._wanted() != rows
 
     def on_frame_untrusted(self, driver: SessionDriver, frame: DeletedRequest | DeletedResponse) -> None:
-        """Handle a peer's frame."""
+        """Deliver a response, or start answering a request. Too many requests at once get empty answers."""
         if isinstance(frame, DeletedResponse):
             if (answer := self._awaited.get((driver, frame.id))) is not None and not answer.done():
                 answer.set_result(frame.rows)
@@ -86,26 +90,28 @@ class DeletedRowExchange:
 
     # --- Asking
 
-    async def _follow(self) -> None:
+    async def _fetch_in_background(self) -> None:
         """Ask whenever the conflicts or the connected members change, and again on a timer while values are missing."""
         loop = asyncio.get_running_loop()
-        done = None  # the conflicts' version and the drivers at the last attempt
+        last_attempt = None  # the conflicts' version and the drivers at the last attempt
         retry_at = None
         while True:
             changed = self._storage.changed.listen()
             try:
                 version = await self._storage.read(lambda tx: meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE))
                 drivers = [each for each in self._drivers() if not each.session.awaits_backlog]
-                if drivers and ((version, drivers) != done or (retry_at is not None and loop.time() >= retry_at)):
-                    lacking = await self._ask_each(drivers, await self._wanted(), ())
-                    done, retry_at = (version, drivers), loop.time() + RETRY_S if lacking else None
+                is_retry_due = retry_at is not None and loop.time() >= retry_at
+                if drivers and ((version, drivers) != last_attempt or is_retry_due):
+                    lacking = await self._ask_each(drivers, await self._wanted(), asked=())
+                    last_attempt = version, drivers
+                    retry_at = loop.time() + RETRY_S if lacking else None
             except MeshError as error:
                 log_deferred("fetching the values of deleted rows", error)
             await self._storage.changed.wait(changed, None if retry_at is None else RETRY_S)
             await asyncio.sleep(PAUSE_S)
 
     def _drivers(self) -> list[SessionDriver]:
-        return [each for each in self._live() if FEATURE_DELETED in each.offered.features]
+        return [each for each in self._open_drivers() if FEATURE_DELETED in each.offered.features]
 
     async def _wanted(self) -> list[DeletedRow]:
         return await self._storage.read(lambda tx: DeletedRows(tx).wanted())
@@ -126,12 +132,14 @@ class DeletedRowExchange:
         """Ask a member, which passes the question on to those not `asked`. Return whether it answered for every row."""
         sites = tuple(sorted({*asked, self._storage.engine.context.site, *(each.peer for each in self._drivers())}))
         todo = [row for row in rows if driver.offered.scope.contains(row.schema, row.table)]
-        while todo and len(sites) <= FRONTIER_SITES:
+        while todo and len(sites) <= FRONTIER_SITES:  # the most sites that a request can list
             page = _first_page(todo)
             answers = await self._exchange(driver, DeletedRequest(secrets.token_bytes(REQUEST_ID_BYTES), page, sites))
-            if not (pairs := list(zip(page, answers, strict=False))):
+            answered = list(zip(page, answers, strict=False))  # a full response covers only the first rows
+            if not answered:
                 return False
-            todo[: len(pairs)] = await self._storage.transact(partial(_store, driver.peer, pairs), driver.peer)
+            unfinished = await self._storage.transact(partial(_store_answers, driver.peer, answered), driver.peer)
+            todo[: len(answered)] = unfinished
             self._runtime.peers.log_grew()
         return True
 
@@ -172,7 +180,9 @@ def _first_page(rows: Sequence[DeletedRow]) -> tuple[DeletedRow, ...]:
     return tuple(page if sum(len(row.key) for row in page) <= BATCH_BYTES else page[:1])
 
 
-def _store(peer: bytes, answers: Sequence[tuple[DeletedRow, LastValues]], context: Context, tx: Tx) -> list[DeletedRow]:
+def _store_answers(
+    peer: bytes, answers: Sequence[tuple[DeletedRow, LastValues]], context: Context, tx: Tx
+) -> list[DeletedRow]:
     """Store a member's answers. Return the rows for which it has more events to send."""
     rows = DeletedRows(tx)
     return [rest for row, answer in answers if (rest := rows.store_untrusted(context, peer, row, answer))]

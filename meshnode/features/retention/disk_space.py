@@ -11,7 +11,7 @@ from typing import Final
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, StoreError
 from meshnode.features.retention import space_queries
-from meshnode.features.retention.vacuum import vacuum
+from meshnode.features.retention.space_queries import vacuum
 from meshnode.limits import MIB
 
 MIN_GAIN: Final = 0.05  # of the database; less does not justify blocking writers for a rewrite

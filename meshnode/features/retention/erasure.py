@@ -25,7 +25,7 @@ from meshnode.engine.delivery.outbox import reopen
 from meshnode.errors import NotFoundError, StoreError, UsageError
 from meshnode.features.blobs import garbage
 from meshnode.features.retention import erasure_store
-from meshnode.features.retention.vacuum import vacuum
+from meshnode.features.retention.space_queries import vacuum
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
@@ -106,20 +106,27 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
     """Accept the row's events again and request the discarded ones. Return the number of peers asked."""
     with context.transaction() as tx:
         entry, destination = require_table(context, tx, schema, name)
-        keys = [key]
-        if destination.has_token:
-            tokens = held.take_tokens(tx, destination.no, cbor.encode(dict(key)))
-            keys = [{**key, destination.key[-1].name: token} for token in tokens]
-        if _means_every_origin(destination, key):
-            encoded = [cbor.encode(dict(each)) for each in (key, *_of_every_origin(tx, key))]
-        elif ORIGIN in key and held.is_forgotten(tx, destination.no, cbor.encode(without_origin(key))):
-            raise UsageError(f"this row is forgotten for every origin: undo that with a key without {ORIGIN}")
-        else:
-            encoded = [_key_bytes(destination, each) for each in keys]
-        if not sum(held.unforget(tx, destination.no, each) for each in encoded):
+        keys = _keys_to_unforget(tx, destination, key)
+        if not sum(held.unforget(tx, destination.no, each) for each in keys):
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
         entry.forgotten = held.any_forgotten(tx, destination.no)
         return request_table_history(context, tx, entry)
+
+
+def _keys_to_unforget(tx: Tx, destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> list[bytes]:
+    """Return the stored keys that a user's key stands for, by adding the hidden key columns that it may omit.
+
+    These are a token, which tells apart rows that were given the same id, and the origin, which is the writing device.
+    """
+    keys = [key]
+    if destination.has_token:
+        tokens = held.take_tokens(tx, destination.no, cbor.encode(dict(key)))
+        keys = [{**key, destination.key[-1].name: token} for token in tokens]
+    if _means_every_origin(destination, key):
+        return [cbor.encode(dict(each)) for each in (key, *_of_every_origin(tx, key))]
+    if ORIGIN in key and held.is_forgotten(tx, destination.no, cbor.encode(without_origin(key))):
+        raise UsageError(f"this row is forgotten for every origin: undo that with a key without {ORIGIN}")
+    return [_key_bytes(destination, each) for each in keys]
 
 
 def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
@@ -131,7 +138,7 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     entry.forgotten = True
     keys = {cbor.encode(each): each for each in _of_every_origin(tx, key)}
     known = {*row_states.load(tx, destination.no, list(keys)), *(waiting_rows.keys(tx, destination.no) & keys.keys())}
-    for key_bytes in keys:  # a choice keeps its values after a row is reverted
+    for key_bytes in keys:  # a conflict can hold values of a row that no longer has a state
         erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
     erasure_store.record_erasure(tx, erasure_store.REWRITE)
     return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in sorted(known))
@@ -156,9 +163,10 @@ def _forget_row(
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     if destination.has_token:
+        # `unforget` is given the key without this hidden last column, and can no longer look it up in the row.
         held.remember_token(tx, destination.no, cbor.encode(without_internal(key)), int(key[destination.key[-1].name]))
     entry.forgotten = True
-    shown = remove_row(context, tx, entry, destination, key_bytes, key)
+    was_visible = remove_row(context, tx, entry, destination, key_bytes, key)
     search_index.erase_deleted(tx, destination)
     erasure_store.remove_file_conflicts(tx, destination.no, key_bytes)
     adopted_files.request_erasure(tx, destination.no)
@@ -170,7 +178,7 @@ def _forget_row(
     skipped_versions.remove(tx, (destination.no, key_bytes))
     while garbage.collect(tx, context.env.wall_ms()):
         pass
-    if shown:
+    if was_visible:
         # Subscribers learn that a row is gone, but not its key.
         gone = RowEffect(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
         changes.append(tx, [changes.row(context.counters.allocate_change(), destination.no, gone)])
@@ -216,7 +224,8 @@ def remove_row(
     key: Mapping[str, KeyValue],
 ) -> bool:
     """Remove the SQL row and its state. Return whether the row was visible."""
-    before = row_states.load(tx, destination.no, [key_bytes]).get(key_bytes)
+    state, withheld_reason = row_states.load(tx, destination.no, [key_bytes]).get(key_bytes, (RowState(), None))
+    # An empty state with a new tombstone makes the writer delete the SQL row.
     fold = RowFold(RowState())
     fold.tombstone_moved = True
     write = MergedRow(key_bytes, tuple([key[column.name] for column in destination.key]), fold)
@@ -224,11 +233,11 @@ def remove_row(
     if write.reason is not None:
         raise UsageError(f"cannot delete the row from table {entry.text!r}: {withholding.describe(write.reason)}")
     row_states.remove(tx, destination.no, [key_bytes])
-    return before is not None and before[0].exists and before[1] is None
+    return state.exists and withheld_reason is None
 
 
 def _key_texts(key: Mapping[str, Any]) -> list[str]:
-    """Return the forms in which the key's values may appear in notices."""
+    """Return the strings to search notices for: the start of each key value, since a notice may cut a long one off."""
     forms = (value_text, repr)  # older notices used repr
     texts = [form(value)[:60].rstrip("'\"") for value in key.values() for form in forms]
     return list(dict.fromkeys(texts))

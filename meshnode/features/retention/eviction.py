@@ -50,7 +50,7 @@ def evict(
     in `compaction`.
     """
     with context.transaction() as tx:
-        entry = _registered(context, tx, schema, name)
+        entry = _require_registered(context, tx, schema, name)
         if horizon < entry.horizon:
             raise UsageError(
                 f"table {entry.text!r} already has a later horizon, {tuple(entry.horizon)}; "
@@ -62,7 +62,7 @@ def evict(
         pending_evictions.start(tx, context.tables.number(tx, entry), everything=everything)
         if warning:
             context.record_notice(tx, "evicted-unconfirmed", None, warning, table=entry.text)
-        return _eviction(context, entry, unconfirmed, everything=everything)
+        return _eviction_sweep(context, entry, unconfirmed, everything=everything)
 
 
 def pending(
@@ -72,7 +72,7 @@ def pending(
     with context.transaction() as tx:
         unfinished = pending_evictions.pending(tx)
         return [
-            (entry, _eviction(context, entry, unconfirmed(tx, entry), everything=unfinished[entry.no]))
+            (entry, _eviction_sweep(context, entry, unconfirmed(tx, entry), everything=unfinished[entry.no]))
             for entry in context.tables.registered(tx)
             if entry.no is not None and entry.no in unfinished
         ]
@@ -81,7 +81,7 @@ def pending(
 def finish_eviction(context: Context, schema: str, name: str) -> None:
     """Mark a table's eviction as complete."""
     with context.transaction() as tx:
-        pending_evictions.finish(tx, context.tables.number(tx, _registered(context, tx, schema, name)))
+        pending_evictions.finish(tx, context.tables.number(tx, _require_registered(context, tx, schema, name)))
 
 
 def compaction(
@@ -92,7 +92,7 @@ def compaction(
     Rows that this site deleted at or after `unconfirmed` keep their last values, in case a member has edited them.
     """
     with context.transaction() as tx:
-        number = context.tables.number(tx, _registered(context, tx, schema, name))
+        number = context.tables.number(tx, _require_registered(context, tx, schema, name))
         return Sweep(
             context,
             number,
@@ -106,27 +106,35 @@ def compaction(
 def rehydrate(context: Context, schema: str, name: str) -> int:
     """Drop the table's horizon and request its history. Return the number of peers asked."""
     with context.transaction() as tx:
-        entry = _registered(context, tx, schema, name)
+        entry = _require_registered(context, tx, schema, name)
         drop_horizon(context, tx, entry)
         return request_table_history(context, tx, entry)
 
 
-def _eviction(context: Context, entry: TableEntry, unconfirmed: Hlc | None, *, everything: bool) -> Sweep:
+def _eviction_sweep(context: Context, entry: TableEntry, unconfirmed: Hlc | None, *, everything: bool) -> Sweep:
+    """Return the sweep that removes the events below a table's horizon."""
     horizon = entry.horizon  # a later horizon gets its own sweep
 
-    def choose(event: Event, row: RowFacts) -> bool:
-        # A blob is kept, and served to peers, only while an event refers to it.
-        keeps = row.needed and (row.only_in_log or not everything or bool(event.referring))
-        return event.hlc < min(horizon, entry.horizon) and not keeps
+    def should_remove(event: Event, row: RowFacts) -> bool:
+        # Even `everything` spares values that exist only in the log, and blobs, which last only as long as their event.
+        is_irreplaceable = row.only_in_log or bool(event.referring)
+        is_kept = row.needed and (is_irreplaceable or not everything)
+        return event.hlc < min(horizon, entry.horizon) and not is_kept  # `rehydrate` may lower the horizon meanwhile
 
     assert entry.no is not None
     erased_ms = horizon.physical if everything else 0
     return Sweep(
-        context, entry.no, choose, removed_ranges.EVICTED, unconfirmed, until_ms=horizon.physical, erased_ms=erased_ms
+        context,
+        entry.no,
+        should_remove,
+        removed_ranges.EVICTED,
+        unconfirmed,
+        until_ms=horizon.physical,
+        erased_ms=erased_ms,
     )
 
 
-def _registered(context: Context, tx: Tx, schema: str, name: str) -> TableEntry:
+def _require_registered(context: Context, tx: Tx, schema: str, name: str) -> TableEntry:
     entry = context.tables.named(tx, schema, name)
     if not entry.registered:
         raise NotFoundError(f"table {entry.text!r} is not registered: add it first")

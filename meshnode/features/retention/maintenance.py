@@ -49,12 +49,14 @@ async def run_maintenance(storage: Storage, read_mesh: Callable[[Tx], MeshSnapsh
             due = await storage.read(erasure_due)
             if loop.time() >= collect_at:
                 collect_at = loop.time() + COLLECT_S
-                # As of the last pass, so that after days asleep a file is captured before its attachments expire.
+                # Judge expiry by the time of the previous pass. After days asleep, an adopted file must be read before
+                # the attachments that only its new rows refer to are removed.
                 await collect_blobs(storage, collected_ms)
                 collected_ms = wall_ms()
         except MeshError as error:
             log_deferred("reading the database", error)
             continue
+        # Emptying the WAL is cheap enough to retry on every pass. A rewrite of the file is not.
         if due is not None and (due == EMPTY_WAL or loop.time() >= retry_at):
             await finish_erasure(storage)
             retry_at = loop.time() + ERASURE_RETRY_S
@@ -69,26 +71,27 @@ async def finish_erasure(storage: Storage) -> None:
         log_deferred("removing the traces of a forgotten row", error)
 
 
-async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
+async def follow_purges(
+    storage: Storage, send_requests: Callable[[], Awaitable[None]], send_events: Callable[[], None]
+) -> None:
     """Ask peers for the values that a retired device had overwritten, whenever its events have been purged.
 
-    Compaction may have dropped those values here. `ask` sends the stored requests, and `offer` sends new events. Runs
-    until cancelled.
+    Compaction may have dropped those values here. Runs until cancelled.
     """
-    followed = None  # a snapshot is replaced when the membership changes or the store is reopened
+    handled_snapshot = None  # a snapshot is replaced when the membership changes or the store is reopened
 
     def is_due() -> bool:
         context = storage.engine.context
-        return context.snapshot is not followed and not context.pending.purge
+        return context.snapshot is not handled_snapshot and not context.pending.purge
 
     while True:
         await storage.changed.until(is_due)
         snapshot = storage.engine.context.snapshot
         try:
             if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
-                await ask()
-                offer()
-                followed = snapshot
+                await send_requests()
+                send_events()
+                handled_snapshot = snapshot
         except MeshError as error:
             log_deferred("requesting history after a purge", error)
             await asyncio.sleep(RETRY_S)
@@ -100,15 +103,16 @@ async def evict(
     """Set a table's horizon, remove the events below it, and shrink the file."""
     schema, name = parse_table(table)
     horizon = Hlc(before_ms, 0)
-    if awaited := await storage.read(lambda tx: risks.members_to_fetch_from(read_mesh(tx))):
+    if members := await storage.read(lambda tx: risks.members_to_fetch_from(read_mesh(tx))):
         report = await compact(storage, read_mesh, table, before_ms=before_ms)
         advice = (
             f"only overwritten events were dropped: a horizon would shut out what this restored device has yet to "
-            f"fetch from {', '.join(awaited)}. Evict again after `meshnode wait --all`, or retire members that are gone"
+            f"fetch from {', '.join(members)}. Evict again after `meshnode wait --all`, or retire members that are gone"
         )
         return replace(report, warnings=[advice, *report.warnings])
 
     def assess(tx: Tx) -> tuple[list[str], str, Hlc | None]:
+        """Return the members that would miss evicted events, a warning about them, and the first unconfirmed clock."""
         mesh, entry = read_mesh(tx), TableNumbers().named(tx, schema, name)
         sites = risks.members_lacking(mesh, entry, horizon) if everything else []
         warning = risks.eviction_warning(mesh, entry.text, sites) if sites else ""
@@ -167,7 +171,7 @@ async def compact_table(
     sweep = await storage.write(
         lambda engine: eviction.compaction(engine.context, schema, name, unconfirmed, before_ms)
     )
-    await _run(storage, sweep, is_cancelled)
+    await _run_sweep(storage, sweep, is_cancelled)
     return sweep
 
 
@@ -195,11 +199,11 @@ async def collect_blobs(storage: Storage, expired_ms: int) -> None:
 
 
 async def _run_eviction(storage: Storage, schema: str, name: str, sweep: Sweep) -> None:
-    await _run(storage, sweep)
+    await _run_sweep(storage, sweep)
     await storage.write(lambda engine: eviction.finish_eviction(engine.context, schema, name))
 
 
-async def _run(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
+async def _run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
     def step(_engine: Engine) -> bool:
         return sweep.step()
 

@@ -36,15 +36,17 @@ class NeededEvents:
 
     def unneeded_blobs(self, event: Event) -> set[Blob]:
         """Return the blobs that only superseded cells of the next lower event refer to. Call this before `needs`."""
-        cells, found = event.columns or {}, event.references()
-        needed = {blob_of(each) for name, each in found.items() if not self._covering.supersedes(name, cells[name])}
-        return {blob_of(each) for each in found.values()} - needed
+        cells, blob_cells = event.columns or {}, event.references()
+        needed = {
+            blob_of(each) for name, each in blob_cells.items() if not self._covering.supersedes(name, cells[name])
+        }
+        return {blob_of(each) for each in blob_cells.values()} - needed
 
     def needs(self, event: Event) -> bool:
         """Return whether the next lower event must be kept."""
         needed = self._covering.needs(event.columns) or event.rank in self._ranks
         if event.columns is None and self._restorable:
-            self._covering = CoveringSet(acceptance)
+            self._covering = CoveringSet(acceptance)  # start over below a delete, as if it had not happened
         return needed
 
 
@@ -74,17 +76,20 @@ class NeededByRow:
         self._keeps_values = keeps_values
         self._table = open_replicated_table(tx, entry)
 
-    def of(self, key: bytes, state: RowState) -> NeededEvents:
-        """Return the filter for a row in this state."""
+    def for_row(self, key: bytes, state: RowState) -> NeededEvents:
+        """Return a row's filter. It keeps the values from before a delete only if they may have to be restored."""
         if state.tombstone is None:
             return NeededEvents()
-        restorable, insert = self._conflicts.restores((self._table_no, key)), None
+        restorable = self._conflicts.restores((self._table_no, key))
+        insert = None
         if not state.exists:
             restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)
         elif not (isinstance(self._table, str) or is_whole(state, self._table.columns)):
-            # Whether this row is whole depends on its history (profile §5.10).
+            # The row was written after its delete, but not in every column. Only its history tells a new insert from an
+            # edit that needs the older values (profile §5.10).
             rows = WholeRows(self._tx, self._entry, self._table)
-            restorable, insert = restorable or rows.is_incomplete(key, state), rows.first_insert(key, state)
+            restorable = restorable or rows.is_incomplete(key, state)
+            insert = rows.first_insert(key, state)
         # This write's presence in the log proves that the deleted row's last values are all there.
         witness = deleted_values.witness(self._tx, self._table_no, key) if restorable else None
         return NeededEvents(restorable=restorable, ranks=(insert, witness))
@@ -101,19 +106,21 @@ class RowFilter:
     """
 
     def __init__(self, filters: NeededByRow, key: bytes, state: RowState, waiting: Sequence[Event]) -> None:
-        self._ranks = {event.rank for event in waiting}
+        """Set up two filters: one for the row's present state, and one for its state once `waiting` is merged."""
+        self._waiting_ranks = {event.rank for event in waiting}
         # Heads are derived as events are merged, so until then any of several authors' events may be one.
         self._may_conflict = len({event.site for event in waiting}) > 1 or any(event.ancestry for event in waiting)
-        self._merged = self._waiting = filters.of(key, state), state
+        self._merged = self._waiting = filters.for_row(key, state), state
         if waiting:
             final = fold(state.copy(), ((event.rank, event.columns) for event in waiting)).state
-            self._waiting = filters.of(key, final), final
+            self._waiting = filters.for_row(key, final), final
 
     def examine(self, event: Event, heads: Collection[Rank]) -> tuple[bool, set[Blob], RowState]:
         """Return whether the next lower event is needed, its unneeded blobs, and the state that it was judged by."""
-        events, state = self._waiting if event.rank in self._ranks else self._merged
-        is_head = event.rank in heads or (self._may_conflict and event.rank in self._ranks)
-        if event.is_annotation:
+        is_waiting = event.rank in self._waiting_ranks
+        event_filter, state = self._waiting if is_waiting else self._merged
+        is_head = event.rank in heads or (self._may_conflict and is_waiting)
+        if event.is_annotation:  # it writes no values, so it supersedes nothing
             return is_head or event.rank == state.upsert, set(), state
-        unneeded = events.unneeded_blobs(event) if event.referring and not is_head else set()
-        return events.needs(event) or is_head, unneeded, state
+        unneeded = event_filter.unneeded_blobs(event) if event.referring and not is_head else set()
+        return event_filter.needs(event) or is_head, unneeded, state

@@ -29,11 +29,17 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
     """
     site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
     cutoff = max(Hlc(mesh.now_ms, 0), meta.read_clock(mesh.tx)) if at_ms is None else Hlc(at_ms, 0)
-    revoked = {site: cutoff} | ({} if alone else dict.fromkeys(_admitted_after(mesh.membership, site, cutoff), ZERO))
+    revoked = {site: cutoff}  # by author, the clock after which its events are reverted
+    if not alone:
+        revoked |= dict.fromkeys(_admitted_after(mesh.membership, site, cutoff), ZERO)
     written = [each for author, after in revoked.items() for each in clock_ranges.written_after(mesh.tx, author, after)]
     tables = {table_text(each.schema, each.table) for each in written}
     # Eviction may have removed the revoked events themselves; the watermarks still show that there were some.
-    in_watermarks = {table_text(*group[1:]) for group, hlc in mesh.applied.items() if hlc > revoked.get(group[0], hlc)}
+    in_watermarks = {
+        table_text(schema, table)
+        for (author, schema, table), hlc in mesh.applied.items()
+        if author in revoked and hlc > revoked[author]
+    }
     evicted = {entry.text for entry, _ in queries.registered_tables(mesh.tx) if entry.horizon != ZERO}
     tables |= in_watermarks & evicted
     since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
@@ -57,7 +63,7 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
 def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[bytes]:
     """Return the members that `site` vouched for after the cutoff, directly or through others."""
     found = [each.site for each in membership.members() if each.vouched_by == site and each.vouched_at > cutoff]
-    for voucher in found:
+    for voucher in found:  # also visits the members that the loop appends
         found += [each.site for each in membership.members() if each.vouched_by == voucher and each.site not in found]
     return found
 
@@ -86,7 +92,7 @@ def members_lacking(mesh: MeshSnapshot, table: TableEntry, horizon: Hlc) -> list
     return [
         member
         for member in _recipients(mesh, table)
-        if any(first < horizon for first in _unconfirmed(mesh, member, table, mesh.membership.by_site))
+        if any(first < horizon for first in _first_unconfirmed_by_author(mesh, member, table, mesh.membership.by_site))
     ]
 
 
@@ -97,16 +103,22 @@ def first_unconfirmed(mesh: MeshSnapshot, table: TableEntry) -> Hlc | None:
     """
     members = _recipients(mesh, table)
     opened = open_replicated_table(mesh.tx, table) if table.registered else ""
-    authors = [mesh.own] if isinstance(opened, str) or not opened.merged_columns else list(mesh.membership.by_site)
-    return min((first for each in members for first in _unconfirmed(mesh, each, table, authors)), default=None)
+    has_merge_rule = not isinstance(opened, str) and opened.merged_columns
+    authors = list(mesh.membership.by_site) if has_merge_rule else [mesh.own]
+    return min(
+        (first for each in members for first in _first_unconfirmed_by_author(mesh, each, table, authors)), default=None
+    )
 
 
 def _recipients(mesh: MeshSnapshot, table: TableEntry) -> list[bytes]:
+    """Return the other active members, or none if this node's policy does not send the table."""
     is_sent = mesh.policy.days(table.table_class)
     return [each.site for each in mesh.others() if is_sent and each.cutoff is None]
 
 
-def _unconfirmed(mesh: MeshSnapshot, member: bytes, entry: TableEntry, authors: Iterable[bytes]) -> Iterator[Hlc]:
+def _first_unconfirmed_by_author(
+    mesh: MeshSnapshot, member: bytes, entry: TableEntry, authors: Iterable[bytes]
+) -> Iterator[Hlc]:
     """Yield the clock of each author's first event that neither the member's watermark nor its acks cover."""
     schema, table = entry.schema, entry.name
     try:
@@ -115,12 +127,11 @@ def _unconfirmed(mesh: MeshSnapshot, member: bytes, entry: TableEntry, authors: 
         delivery = PeerDelivery(mesh.tx, member)
         for author in set(authors) - {member}:
             reported = mesh.peer_watermarks[member].get((author, schema, table))
-            if (
-                first := delivery.first_unconfirmed((author, schema, table), reported.hlc if reported else ZERO)
-            ) is not None:
+            first = delivery.first_unconfirmed((author, schema, table), reported.hlc if reported else ZERO)
+            if first is not None:
                 yield first
     except CorruptStateError:
-        yield ZERO
+        yield ZERO  # without readable acks, nothing counts as confirmed
 
 
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:

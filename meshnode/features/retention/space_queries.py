@@ -1,12 +1,12 @@
-"""Queries and statements for shrinking the database file."""
+"""Shrink the database file: measure it, trim its change feed, and rewrite it without changing any rowid."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from meshnode.store.log import changes
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.tables.definition import quote
 
 # Trimming spares the newest changes, within both bounds, so that connected subscribers do not start over.
@@ -88,3 +88,18 @@ def unpin_one(tx: Tx) -> bool:
     if row is not None:
         tx.execute(f"DROP INDEX main.{quote(row[0])}")
     return row is not None
+
+
+def vacuum(database: Database, transact: Callable[[Callable[[Tx], object]], object]) -> None:
+    """Rewrite the database, preserving rowids. Raises StoreError on failure, with the data unchanged.
+
+    `transact` runs a function in a transaction and returns its result. For a node, it must be the engine's.
+    """
+    transact(pin_rowids)
+    try:
+        # Let the engine see each schema change separately: several at once make it compare every row.
+        transact(lambda _tx: None)
+        database.rewrite()
+    finally:
+        while transact(unpin_one):
+            pass

@@ -70,7 +70,7 @@ class Sweep:
         self,
         context: Context,
         table_no: int,
-        choice: Choice,
+        should_remove: Choice,
         why: str,
         unconfirmed: Hlc | None = None,
         *,
@@ -82,7 +82,7 @@ class Sweep:
         self.bytes = 0
         self._context = context
         self._table_no = table_no
-        self._choice = choice
+        self._should_remove = should_remove
         self._why = why  # the reason to record: compacted or evicted
         self._unconfirmed = unconfirmed  # see `NeededByRow`
         self._announce = partial(announce_cut, until_ms=min(until_ms, before_ms), erased_ms=erased_ms)
@@ -91,37 +91,37 @@ class Sweep:
         self._before_ms = before_ms
         self._conflicts: ConflictNeeds | None = None
         self._row_index = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
-        self._created = False
-        self._scanned: int | None = 0  # None once grouping is complete
+        self._has_index = False
+        self._indexed_to: int | None = 0  # None once grouping is complete
         self._place = FIRST  # the entry of the row index that was examined last
-        self._needed: dict[bytes, tuple[RowFilter, set[Rank]]] = {}  # by key, for the rows at `_place`
+        self._row_filters: dict[bytes, tuple[RowFilter, set[Rank]]] = {}  # by key, for the rows at `_place`
         self._in_deleted_row = False  # whether the row at `_place` has a tombstone
         self._future_dated_key: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation  # changes with the membership
 
     def step(self) -> bool:
         """Run one small transaction. Return whether there is more to do."""
-        if self._scanned is not None:
+        if self._indexed_to is not None:
             with self._context.transaction() as tx:
-                scanned = self._index_page(tx, self._scanned)
-            self._created, self._scanned = True, scanned
+                scanned = self._index_page(tx, self._indexed_to)
+            self._has_index, self._indexed_to = True, scanned
             return True
         with self._context.transaction() as tx:
-            more, events, size = self._remove(tx)
+            more, events, size = self._sweep_batch(tx)
         self.events += events
         self.bytes += size
         return more
 
     def finish(self) -> None:
         """Drop the temporary row index."""
-        if self._created:
+        if self._has_index:
             with self._context.transaction() as tx:
                 self._row_index.drop(tx)
-            self._created = False
+            self._has_index = False
 
     def _index_page(self, tx: Tx, after: int) -> int | None:
         """Index a page of the table's events by row. Return the position to continue after, or None at the end."""
-        if not self._created:
+        if not self._has_index:
             self._row_index.create(tx)
         found, seen = [], 0
         for position, data in event_log.scan(tx, self._table_no, event_log.APPLIED, after, SCAN_ROWS):
@@ -134,15 +134,15 @@ class Sweep:
         self._row_index.add(tx, found)
         return after if seen == SCAN_ROWS else None
 
-    def _remove(self, tx: Tx) -> tuple[bool, int, int]:
+    def _sweep_batch(self, tx: Tx) -> tuple[bool, int, int]:
         """Examine the next batch. Return whether more follow, and the number and bytes of the events removed."""
         if self._generation != self._context.generation:  # the events seen so far may have been revoked
             self._generation = self._context.generation
-            self._needed.clear()
+            self._row_filters.clear()
         places = self._row_index.after(tx, self._place, BATCH_EVENTS)
-        current: tuple[bytes, bool, set[Rank]] | None = None  # a row's key, `only_in_log`, and its conflicts' events
-        chosen: dict[int, _Removal] = {}  # by position
-        limit = doubtful_above(tx, self._context.env.wall_ms())
+        loaded_key = None
+        removals: dict[int, _Removal] = {}  # by position
+        future_limit = doubtful_above(tx, self._context.env.wall_ms())
         entry = self._context.tables.numbered(tx, self._table_no)
         conflicts = self._conflicts = self._conflicts.in_transaction(tx) if self._conflicts else ConflictNeeds(tx)
         content = UnconfirmedContent(self._context, tx, entry)
@@ -154,44 +154,46 @@ class Sweep:
             if data is None:
                 continue
             event = event_log.parse(data)
-            if not self._takes_part(event, limit):
+            if not self._is_eligible(event, future_limit):
                 continue
             key = event.key_bytes
-            if current is None or current[0] != key:
-                state, reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
+            if key != loaded_key:  # read again in each transaction, because the row may have changed in between
+                loaded_key = key
+                state, withheld_reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 self._in_deleted_row = state.tombstone is not None
                 restorable = self._in_deleted_row and conflicts.restores((self._table_no, key))
                 heads = row_heads.get(tx, self._table_no, key)
-                current = (
-                    key,
-                    reason is not None or key in waiting or restorable,
-                    conflicts.events((self._table_no, key)),
-                )
-            if key not in self._needed:
+                only_in_log = withheld_reason is not None or key in waiting or restorable
+                in_conflict = conflicts.events((self._table_no, key))
+            if key not in self._row_filters:  # kept across transactions, because it remembers the higher events
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
-                self._needed[key] = (
+                self._row_filters[key] = (
                     RowFilter(filters, key, state, unmerged),
                     content.events(key) | self._unmerged_edits(tx, entry, key),
                 )
-            (row, unconfirmed), (_, only_in_log, in_conflict) = self._needed[key], current
-            needed, unneeded, outcome = row.examine(event, heads)
-            if event.rank in in_conflict or event.rank in unconfirmed:
+            row_filter, needed_by_members = self._row_filters[key]
+            needed, unneeded_blobs, final_state = row_filter.examine(event, heads)
+            if event.rank in in_conflict or event.rank in needed_by_members:
                 continue
             # An event that stays for one of its cells can still give up the blobs of its overwritten cells.
-            if unneeded and self._choice(event, RowFacts(needed=False, only_in_log=only_in_log)):
-                references.release(tx, place.position, unneeded)
-            if self._choice(event, RowFacts(needed, only_in_log)):
-                gap = self._gap(event, outcome, needed=needed)
-                chosen[place.position] = _Removal(event.site, event.hlc, len(data), gap)
-        gone = self._drop(tx, entry, chosen)
-        return len(places) == BATCH_EVENTS, len(gone), sum(each.size for each in gone)
+            if unneeded_blobs and self._should_remove(event, RowFacts(needed=False, only_in_log=only_in_log)):
+                references.release(tx, place.position, unneeded_blobs)
+            if self._should_remove(event, RowFacts(needed, only_in_log)):
+                gap = self._gap(event, final_state, needed=needed)
+                removals[place.position] = _Removal(event.site, event.hlc, len(data), gap)
+        removed = self._remove_events(tx, entry, removals)
+        return len(places) == BATCH_EVENTS, len(removed), sum(each.size for each in removed)
 
     def _to_end_of_deleted_row(self, tx: Tx, places: Sequence[RowIndexEntry]) -> Iterator[RowIndexEntry]:
-        """Move through these places and the rest of a deleted row, so that an interruption leaves no part of it."""
+        """Yield these index entries, and if the last belongs to a deleted row, also the rest of that row's entries.
+
+        A deleted row is swept in one transaction, because a part of its events could be mistaken for the whole row. The
+        caller sets `_in_deleted_row` as it examines each entry.
+        """
         while places:
             for place in places:
                 if place.row != self._place.row:
-                    self._needed.clear()
+                    self._row_filters.clear()
                     self._in_deleted_row = False
                 self._place = place
                 yield place
@@ -199,9 +201,10 @@ class Sweep:
             places = [place for place in following if place.row == self._place.row]
 
     def _keeps_values(self, tx: Tx, conflicts: ConflictNeeds, content: UnconfirmedContent, key: bytes) -> bool:
-        """Return whether a deleted row keeps its last values because one of its writes stays.
+        """Return whether a deleted row must keep all its last values, because one of its writes cannot be removed.
 
-        That write alone would pass for the whole row (`store/tables/deleted_values.py`).
+        That write alone would be mistaken for the whole row. A write stays if it is above the horizon, if a conflict or
+        a member needs it, or if it is queued for resending.
         """
         writes = {at: each for at, each in event_log.of_row(tx, self._table_no, key) if each.columns is not None}
         return bool(writes) and (
@@ -229,23 +232,23 @@ class Sweep:
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
 
-    def _takes_part(self, event: Event, limit: Hlc) -> bool:
+    def _is_eligible(self, event: Event, limit: Hlc) -> bool:
         """Return whether the next event may be removed, or supersede others. Above `limit` it is future-dated."""
-        if not self._applies(event):
+        if not self._is_valid(event):
             return False  # the events that it supersedes are needed (profile §9.4, §5.11)
         if event.hlc > limit or event.key_bytes == self._future_dated_key:
             self._future_dated_key = event.key_bytes
             return False  # it may be reissued, with a date that depends on the events it replaced (profile §16)
         return event.hlc.physical < self._before_ms
 
-    def _applies(self, event: Event) -> bool:
+    def _is_valid(self, event: Event) -> bool:
         """Return whether an event is neither revoked nor forged."""
         return self._context.membership.judge(event.site, event.hlc) is None and not is_forged(event)
 
     def _waiting_events(self, tx: Tx, key: bytes) -> list[Event]:
-        return list(filter(self._applies, waiting_events(tx, self._context.sites, self._table_no, key)))
+        return list(filter(self._is_valid, waiting_events(tx, self._context.sites, self._table_no, key)))
 
-    def _drop(self, tx: Tx, entry: TableEntry, chosen: Mapping[int, _Removal]) -> list[_Removal]:
+    def _remove_events(self, tx: Tx, entry: TableEntry, chosen: Mapping[int, _Removal]) -> list[_Removal]:
         """Remove the events at these positions, and return those that were removed."""
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
@@ -262,13 +265,17 @@ class Sweep:
         return [chosen[position] for position in gone]
 
     def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
-        """Tell the members before the first removal, and record the gaps that the next one leaves."""
+        """Record the periods of history that a batch of removals makes incomplete, merged into one for each reason.
+
+        Before the sweep's first removal, also announce to the members that this device is dropping history.
+        """
         if self._expected is None:
             self._expected = self._announce(self._context, tx, entry)
         for reason in {gap.reason for gap in gaps}:
             alike = [gap for gap in gaps if gap.reason == reason]
-            times = max(gap.until_ms for gap in alike), max(gap.exact_from_ms for gap in alike)
-            history_gaps.record(tx, entry, Gap(reason, *times, expected=self._expected))
+            until_ms = max(gap.until_ms for gap in alike)
+            exact_from_ms = max(gap.exact_from_ms for gap in alike)
+            history_gaps.record(tx, entry, Gap(reason, until_ms, exact_from_ms, expected=self._expected))
 
     def _gap(self, event: Event, state: RowState, *, needed: bool) -> Gap:
         """Return the period of history that removing an event makes unreliable, for `history` to warn about.

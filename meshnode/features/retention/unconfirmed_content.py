@@ -55,19 +55,17 @@ class UnconfirmedContent:
                 if not event.referring or event.site == site or not holders.lacks_any(self._tx, site_no, position):
                     continue
                 later = [write] if write is not None and write.rank > event.rank else []
-                if (
-                    (later or self._was_sent(site, position, event))
-                    and allowed(self._table_no, to_sql(event.hlc.physical))
-                    and not self._reports_no_need(site, event, *later)
-                ):
+                knows_of_blob = later or self._was_sent(site, position, event)
+                may_fetch_it = knows_of_blob and allowed(self._table_no, to_sql(event.hlc.physical))
+                if may_fetch_it and not self._reports_no_need(site, event, *later):
                     kept.update(each.rank for each in (event, *later))
         return kept
 
     @cached_property
     def _members(self) -> dict[bytes, tuple[int, TableFilter]]:
-        """The number and filter of each other active member that confirms blobs.
+        """The site number and table filter of each other active member, except those whose release lacks blobs.
 
-        For a release without blobs, the value's author records the conflict.
+        Such a member never confirms a blob, and needs none kept: the value's author records its conflicts.
         """
         context, tx = self._context, self._tx
         active = (each.site for each in context.membership.members() if each.cutoff is None)
@@ -93,7 +91,7 @@ class UnconfirmedContent:
             return Scope()
 
     def _reports_no_need(self, site: bytes, *events: Event) -> bool:
-        """Return whether a member reported that it waits for no blob when it had these events. A relay can tell us."""
+        """Return whether a member's progress report shows that it has these events and is waiting for no blob."""
         stored = self._reports.get(site)
         if stored is None or stored.signed.content.blobs:
             return False

@@ -39,7 +39,7 @@ def bench(tmp_path: Path) -> Bench:
 def test_an_untampered_store_is_clean(bench: Bench) -> None:
     found = checked(bench)
     assert (found.count, found.differences) == (0, [])
-    assert found.given == 1  # one watermark, whose last event was dropped
+    assert found.assumed == 1  # one watermark, whose last event was dropped
     assert (found.tables, found.rows, found.events) == (1, 3, 7)
 
 
@@ -160,7 +160,7 @@ def test_state_below_the_horizon_is_counted_as_given(bench: Bench) -> None:
     bench.engine.set_horizon("main", "t", Hlc(START_MS + 6, 0))
     found = checked(bench)
     # Clocks: 2 columns and 1 upsert, 2 tombstones; values: 2; the watermark that was given before.
-    assert (found.differences, found.given) == ([], 8)
+    assert (found.differences, found.assumed) == ([], 8)
     bench.sql("UPDATE t SET c = 2 WHERE id = 3")
     assert [each.where for each in checked(bench).differences] == ["row id=3"]
 

@@ -67,7 +67,7 @@ def told(ms: int) -> str:
 
 def test_valid_watermarks_are_verified(bench: Bench) -> None:
     found = checked(bench)
-    assert (found.differences, found.given) == ([], 0)
+    assert (found.differences, found.assumed) == ([], 0)
     marks = bench.read(watermarks.all_watermarks)
     assert len([mark for mark in marks if mark.site == site_key(2).site]) == 2
     assert len(marks) == 3
@@ -134,7 +134,7 @@ def test_an_unreadable_watermark_is_reported(bench: Bench, kind: str) -> None:
 def test_a_watermark_without_a_logged_event_is_counted_as_given(bench: Bench) -> None:
     claim(bench, "t", 8)
     claim(bench, "t", 8, site=3)
-    assert (checked(bench).differences, checked(bench).given) == ([], 2)
+    assert (checked(bench).differences, checked(bench).assumed) == ([], 2)
 
 
 def test_a_watermark_over_removed_events_is_counted_as_given(bench: Bench) -> None:
@@ -146,14 +146,14 @@ def test_a_watermark_over_removed_events_is_counted_as_given(bench: Bench) -> No
     found = checked(bench)
     assert found.differences == []
     given = 2 * 2 + 2 + 2  # per row: a column clock, its value and existence; plus the table's two watermarks
-    assert found.given >= given
+    assert found.assumed >= given
 
 
 def test_a_logged_event_is_not_missing_after_a_clock_change(bench: Bench) -> None:
     bench.time.now_ms -= 2 * SKEW_MS
     assert bench.deliver([bench.event(2, 3, {"id": 3}, {"a": 3})]) == ["rejected:skew"]
     found = checked(bench)
-    assert (found.differences, found.given) == ([], 0)
+    assert (found.differences, found.assumed) == ([], 0)
 
 
 def test_an_event_sent_out_of_order_is_not_a_difference(bench: Bench) -> None:
@@ -161,4 +161,4 @@ def test_an_event_sent_out_of_order_is_not_a_difference(bench: Bench) -> None:
     bench.sql("DROP TABLE t")
     assert bench.deliver([bench.event(2, 2, {"id": 2}, {"a": 2})]) == ["held"]
     found = checked(bench)
-    assert ([each.where for each in found.differences], found.given) == (["table"], 1)
+    assert ([each.where for each in found.differences], found.assumed) == (["table"], 1)

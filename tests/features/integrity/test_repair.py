@@ -30,8 +30,8 @@ def mend(bench: Bench) -> Findings:
     """Repair in rounds, as the node does, until nothing repairable remains."""
     found = checked(bench)
     for _ in range(3):
-        if found.mendable:
-            mending = RepairJob(bench.engine.context, found.mendable)
+        if found.repairable:
+            mending = RepairJob(bench.engine.context, found.repairable)
             while mending.step():
                 pass
             found = checked(bench)
@@ -141,7 +141,7 @@ def look(node: Node) -> Findings:
 
 
 def repair(node: Node) -> None:
-    mending = RepairJob(node.context, look(node).mendable)
+    mending = RepairJob(node.context, look(node).repairable)
     while mending.step():
         pass
     node.ask()
