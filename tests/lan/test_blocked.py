@@ -12,12 +12,12 @@ from support.lan_mesh import PORT, LanMesh, eventually, links_to, row_at, starte
 from support.lines import Lines
 from support.nodes import TABLE, Process
 
-from meshnode.net.mdns.discovery import UNHEARD
+from meshnode.net.mdns.discovery import MULTICAST_BLOCKED
 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 TAKEN, FREE, BLOCKED = range(3)
-QUICK = {"Pace.heard_s": 1.5, "Pace.browse_s": 2.0, "Pace.rescan_s": 0.5, "Pace.retry_cap_s": 1.0}
+QUICK = {"Pace.self_check_s": 1.5, "Pace.browse_s": 2.0, "Pace.rescan_s": 0.5, "Pace.retry_cap_s": 1.0}
 HOLD = "import socket,sys; s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.bind(('',5353)); print('{}',flush=1);"
 
 
@@ -58,9 +58,9 @@ async def test_discovery_recovers_from_a_busy_port_and_blocked_multicast(homes: 
         nodes = [mesh.node(TAKEN, *told, limits=QUICK), *(mesh.node(host, limits=QUICK) for host in (FREE, BLOCKED))]
         async with started(nodes) as (taken, free, blocked):
             await says(taken, "UDP port 5353 is taken")
-            await says(blocked, UNHEARD)
+            await says(blocked, MULTICAST_BLOCKED)
             await noticed(taken, "port 5353 is taken by a program that does not share it")
-            await noticed(blocked, UNHEARD)
+            await noticed(blocked, MULTICAST_BLOCKED)
             # Everything else keeps working.
             await links_to(taken.client, "n1")
             await links_to(free.client, "n0")

@@ -131,7 +131,7 @@ async def test_a_peer_that_does_not_greet_is_dropped(streams):
 async def test_a_network_change_binds_again_unless_a_connection_survives(monkeypatch):
     monkeypatch.setattr(IrohStation, "relays", ("http://127.0.0.1:9",))
     monkeypatch.setattr(endpoint, "_SURVIVAL_S", PATIENCE_S)
-    monkeypatch.setattr(endpoint, "_SETTLE_S", 0)
+    monkeypatch.setattr(endpoint, "_ROUTE_DELAY_S", 0)
     async with station(ALICE) as alice, station(CAROL) as carol:
         socket, opened = alice.endpoint.transports.iroh.socket, asyncio.Event()
         open_socket = socket.open

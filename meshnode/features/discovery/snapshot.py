@@ -62,7 +62,7 @@ def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapsho
         state_of(discovery),
         discovery.selection,
         tuple(discovery.seen()),
-        deaf or discovery.deaf,
+        deaf or discovery.isolation_reason,
         discovery.listening,
         discovery.refused,
     )

@@ -128,7 +128,9 @@ async def probe_mdns(context: DiagnosticContext) -> MdnsFacts:
     except MeshError as error:
         return MdnsFacts(enabled=True, running=False, state=str(error))
     return MdnsFacts(
-        enabled=True, running=False, state="on" if paths.beyond else "; ".join((*paths.refused, "only loopback works"))
+        enabled=True,
+        running=False,
+        state="on" if paths.beyond_loopback else "; ".join((*paths.refused, "only loopback works")),
     )
 
 

@@ -21,22 +21,22 @@ PORTS = 64  # bridge ports to inspect; on a host with many VMs, the card is amon
 # ARPHRD_NONE, ARPHRD_PPP, ARPHRD_TUNNEL, ARPHRD_TUNNEL6, ARPHRD_SIT, ARPHRD_IPGRE, ARPHRD_IP6GRE (Linux if_arp.h)
 _TUNNELS = frozenset({"65534", "512", "768", "769", "776", "778", "823"})
 _NOT_UP = frozenset({"down", "lowerlayerdown", "notpresent", "dormant"})  # RFC 2863; some drivers report no state
-_THROUGH = frozenset({"vlan", "bond", "macvlan", "ipvlan"})
+_STACKED_TYPES = frozenset({"vlan", "bond", "macvlan", "ipvlan"})
 
-Look = Callable[[str, int], Device]  # (interface name, index) -> device
+DescribeDevice = Callable[[str, int], Device]  # (interface name, index) -> device
 
 
 def linux_device(name: str, index: int, root: Path = SYSFS) -> Device:
     """Describe an interface from sysfs. Return UNKNOWN if sysfs is absent or belongs to another network namespace."""
     # The name comes from the kernel, which guarantees that it is a single path component.
-    if _text(root / name / "ifindex") != str(index):
+    if _read_attribute(root / name / "ifindex") != str(index):
         return UNKNOWN
-    return replace(_device(root / name, DEPTH), up=_text(root / name / "operstate") not in _NOT_UP)
+    return replace(_device(root / name, DEPTH), up=_read_attribute(root / name / "operstate") not in _NOT_UP)
 
 
 def mtu_of(name: str) -> int | None:
     """Return an interface's MTU in bytes, or None if it is unavailable."""
-    text = _text(SYSFS / name / "mtu")
+    text = _read_attribute(SYSFS / name / "mtu")
     return int(text) if text.isascii() and text.isdigit() else None
 
 
@@ -44,38 +44,37 @@ def _device(path: Path, depth: int) -> Device:
     """Describe a device from its folder in sysfs, following bridge ports and lower devices `depth` levels down."""
     if depth == 0:
         return UNKNOWN
-    kind = next((line[8:] for line in _text(path / "uevent").splitlines() if line.startswith("DEVTYPE=")), "")
-    card = os.path.exists(path / "device")
-    tunnel = os.path.exists(path / "tun_flags") or _text(path / "type") in _TUNNELS
+    uevent = _read_attribute(path / "uevent").splitlines()
+    kind = next((line.removeprefix("DEVTYPE=") for line in uevent if line.startswith("DEVTYPE=")), "")
+    is_card = os.path.exists(path / "device")  # only hardware has this link
+    is_tunnel = os.path.exists(path / "tun_flags") or _read_attribute(path / "type") in _TUNNELS
     if kind == "bridge":
-        return Device(
-            card,
-            tunnel,
-            bridge=True,
-            ports=tuple((name, _device(path.parent / name, depth - 1)) for name in _below(path)),
-        )
-    # These types share their card's network. Others, such as VXLAN, use the card only as a carrier.
-    if kind in _THROUGH:
-        card = card or any(_device(path.parent / name, depth - 1).card for name in _below(path))
-    return Device(card, tunnel)
+        ports = tuple((name, _device(path.parent / name, depth - 1)) for name in _lower_devices(path))
+        return Device(is_card, is_tunnel, bridge=True, ports=ports)
+    # A VLAN or bond shares its card's network. Other types, such as VXLAN, use the card only as a carrier.
+    if kind in _STACKED_TYPES and not is_card:
+        is_card = any(_device(path.parent / name, depth - 1).card for name in _lower_devices(path))
+    return Device(is_card, is_tunnel)
 
 
-def _below(path: Path) -> list[str]:
+def _lower_devices(path: Path) -> list[str]:
     """Return the names of an interface's lower devices."""
     try:
-        return sorted(each.name[6:] for each in path.iterdir() if each.name.startswith("lower_"))[:PORTS]
+        return sorted(each.name.removeprefix("lower_") for each in path.iterdir() if each.name.startswith("lower_"))[
+            :PORTS
+        ]
     except OSError:
         return []
 
 
-def _text(path: Path) -> str:
+def _read_attribute(path: Path) -> str:
     try:
         return path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError, ValueError):
         return ""
 
 
-def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
+def local_interfaces(describe: DescribeDevice = linux_device) -> tuple[Interface, ...]:
     """Return every interface that has an address, and physical ones that are down and have none.
 
     Raises TransportError if the interfaces cannot be listed.
@@ -90,22 +89,22 @@ def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
         if addresses:
             # `nice_name` differs from `name` only on Windows, where `name` is a GUID.
             name, index = adapter.nice_name, adapter.index or 0
-            device = look(name, index)
+            device = describe(name, index)
             found.append(Interface(name, index, addresses, device, device.up))
-    return (*found, *_without_address({one.name for one in found}, named, look))
+    return (*found, *_without_address({one.name for one in found}, named, describe))
 
 
-def _without_address(known: set[str], named: Iterable[tuple[int, str]], look: Look) -> list[Interface]:
+def _without_address(known: set[str], named: Iterable[tuple[int, str]], describe: DescribeDevice) -> list[Interface]:
     """Return network cards that lost their addresses by going down, so that diagnostics can still show them."""
     found = []
     for index, name in named:
-        if name not in known and is_physical(name, device := look(name, index)) and not device.up:
+        if name not in known and is_physical(name, device := describe(name, index)) and not device.up:
             found.append(Interface(name, index, (), device, up=False))
     return found
 
 
 def _network(ip: ifaddr.IP) -> IPv4Interface | IPv6Interface:
-    if isinstance(ip.ip, tuple):
+    if isinstance(ip.ip, tuple):  # ifaddr gives an IPv6 address as (host, flow label, scope)
         return IPv6Interface((ip.ip[0].partition("%")[0], ip.network_prefix))
     return IPv4Interface((ip.ip, ip.network_prefix))
 

@@ -62,6 +62,7 @@ def _split(text: str) -> tuple[str, str | None]:
 
 
 def _host(host: str, text: str) -> str:
+    """Validate and normalize an IP address or host name. `text` is the whole address, for the error message."""
     parsed = parse_host(host)
     if parsed is not None:
         return parsed
@@ -146,5 +147,5 @@ def _distance(bare: IPv4Address | IPv6Address, interfaces: Sequence[Interface]) 
         return 1
     for interface in interfaces:
         if any(bare in network.network for network in interface.addresses if network.version == bare.version):
-            return 2 if interface.order[1] else 0  # the flag for a virtual interface
+            return 2 if interface.is_virtual else 0
     return 3

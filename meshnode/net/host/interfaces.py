@@ -22,7 +22,7 @@ _VIRTUAL = {
     "a link between Apple devices": r"awdl\d|llw\d|anpi\d",
 }
 # Usual names of physical cards. Containers also use them for their uplink, whatever its type.
-_ORDINARY = re.compile(r"eth\d|en[a-z]?\d|enx|wl[a-z]*\d|wlx|em\d|p\d+p\d|bond\d|lan\d|usb\d", re.IGNORECASE)
+_CARD_NAME = re.compile(r"eth\d|en[a-z]?\d|enx|wl[a-z]*\d|wlx|em\d|p\d+p\d|bond\d|lan\d|usb\d", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,31 +61,33 @@ class Interface:
         return next((ip.compressed for ip in found), None)
 
     @property
+    def is_virtual(self) -> bool:
+        return bool(virtual_reason(self.name, self.device))
+
+    @property
     def order(self) -> tuple[bool, bool, int]:
         """The sort key: physical interfaces, then virtual ones, then loopback."""
-        return (self.loopback, bool(virtual(self.name, self.device)), self.index)
+        return (self.loopback, self.is_virtual, self.index)
 
 
 def is_physical(name: str, device: Device) -> bool:
     """Return whether an interface is a network card, judging by its device or name."""
-    return device.card or bool(_ORDINARY.match(name))
+    return device.card or bool(_CARD_NAME.match(name))
 
 
-def virtual(name: str, device: Device = UNKNOWN) -> str:
+def virtual_reason(name: str, device: Device = UNKNOWN) -> str:
     """Describe why an interface is virtual, or return an empty string if it reaches a real network.
 
     A bridge with a physical port is the LAN regardless of its name, as on a NAS or VM host. So is a container's `eth0`,
     regardless of its type.
     """
-    if device.card or any(port.card for _, port in device.ports):
+    if is_physical(name, device) or any(port.card for _, port in device.ports):
         return ""
-    if _ORDINARY.match(name):
+    if device.bridge and any(not virtual_reason(port_name, port) for port_name, port in device.ports):
         return ""
-    by_name = next((what for what, pattern in _VIRTUAL.items() if re.match(pattern, name, re.IGNORECASE)), "")
-    if device.bridge and device.ports and not all(virtual(*port) for port in device.ports):
-        return ""
-    if by_name:
-        return f"{by_name}, judging by its name"
+    for description, pattern in _VIRTUAL.items():
+        if re.match(pattern, name, re.IGNORECASE):
+            return f"{description}, judging by its name"
     if device.tunnel:
         return "a tunnel"
     if device.bridge:
@@ -123,11 +125,11 @@ class Selection(msgspec.Struct, frozen=True):
         real = [one for one in self.every if not one.loopback and one.name not in skipped]
         return bool(real) and not any(one.up for one in real)
 
-    def misnamed(self, setting: str) -> str:
+    def describe_unmatched(self, setting: str) -> str:
         """Describe a setting's patterns that match no interface, or return an empty string."""
         names = ", ".join(pattern for of, pattern in self.unmatched if of == setting)
-        there = ", ".join(interface.name for interface in self.every) or "none"
-        return f"no interface matches {names} in {setting} (available: {there})" if names else ""
+        available = ", ".join(interface.name for interface in self.every) or "none"
+        return f"no interface matches {names} in {setting} (available: {available})" if names else ""
 
     @property
     def networks(self) -> frozenset[str]:
@@ -140,17 +142,17 @@ class Selection(msgspec.Struct, frozen=True):
 
     def without(self, reasons: Mapping[str, str]) -> Selection:
         """Return a copy that also skips these interfaces, given as a mapping from name to reason."""
-        left = [interface for interface in (*self.used, *self.spare) if interface.name not in reasons]
-        return _selection(left, (*self.skipped, *reasons.items()), self.every, self.unmatched)
+        eligible = [interface for interface in (*self.used, *self.spare) if interface.name not in reasons]
+        return _selection(eligible, (*self.skipped, *reasons.items()), self.every, self.unmatched)
 
 
 def select(interfaces: Iterable[Interface], rules: Rules = NO_RULES) -> Selection:
     """Select interfaces by their type and the configured rules."""
     every = tuple(sorted(interfaces, key=lambda interface: interface.order))
     reasons = {interface.name: _skip_reason(interface, rules) for interface in every}
-    left = [interface for interface in every if interface.addresses and not reasons[interface.name]]
+    eligible = [interface for interface in every if interface.addresses and not reasons[interface.name]]
     skipped = tuple((one.name, reasons[one.name]) for one in every if one.addresses and reasons[one.name])
-    return _selection(left, skipped, every, _unmatched(every, rules))
+    return _selection(eligible, skipped, every, _unmatched(every, rules))
 
 
 def _unmatched(every: Iterable[Interface], rules: Rules) -> tuple[tuple[str, str], ...]:
@@ -166,14 +168,14 @@ def _unmatched(every: Iterable[Interface], rules: Rules) -> tuple[tuple[str, str
 
 
 def _selection(
-    left: Iterable[Interface],
+    eligible: Iterable[Interface],
     skipped: tuple[tuple[str, str], ...],
     every: tuple[Interface, ...],
     unmatched: tuple[tuple[str, str], ...],
 ) -> Selection:
     """Build a selection that uses loopback only as a last resort, so that local nodes still find each other."""
-    used = tuple(interface for interface in left if not interface.loopback)
-    loopback = tuple(interface for interface in left if interface.loopback)
+    used = tuple(interface for interface in eligible if not interface.loopback)
+    loopback = tuple(interface for interface in eligible if interface.loopback)
     if used:
         return Selection(used, skipped, loopback, every, unmatched)
     return Selection(loopback, skipped, (), every, unmatched)
@@ -187,7 +189,7 @@ def _skip_reason(interface: Interface, rules: Rules) -> str:
         return ""
     if rules.allow:
         return "not listed in allow_interfaces"
-    what = virtual(name, interface.device)
+    what = virtual_reason(name, interface.device)
     return f"{what}; add it to allow_interfaces to use it" if what else ""
 
 

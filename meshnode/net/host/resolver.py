@@ -19,7 +19,7 @@ from meshnode.net.host.addresses import Address, parse_host
 from meshnode.util.tasks import shielded
 
 # A `socket.getaddrinfo` entry: family, type, protocol, canonical name, socket address.
-Found = tuple[int, int, int, str, tuple[Any, ...]]
+AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 
 
 class HostResolver:
@@ -27,9 +27,9 @@ class HostResolver:
 
     def __init__(self, look_up: Callable[..., list[Any]] = socket.getaddrinfo) -> None:
         self._look_up = look_up
-        self._pending: dict[tuple[str, int], asyncio.Future[list[Found]]] = {}
+        self._pending: dict[tuple[str, int], asyncio.Future[list[AddressInfo]]] = {}
 
-    async def resolve(self, host: str, port: int, seconds: float) -> Sequence[Found]:
+    async def resolve(self, host: str, port: int, seconds: float) -> Sequence[AddressInfo]:
         """Return up to ADDRESSES_PER_SITE addresses of a host. An IP address needs no lookup."""
         try:
             if parse_host(host) is not None:
@@ -44,7 +44,8 @@ class HostResolver:
             raise TransportError(f"{Address(host, port).text()}: {_describe_failure(error)}") from error
         return found[:ADDRESSES_PER_SITE]
 
-    def _shared_lookup(self, host: str, port: int) -> asyncio.Future[list[Found]]:
+    def _shared_lookup(self, host: str, port: int) -> asyncio.Future[list[AddressInfo]]:
+        """Return the future of the lookup in progress for this host and port, starting one if there is none."""
         name = (host, port)
         answer = self._pending.get(name)
         if answer is None:
@@ -55,15 +56,15 @@ class HostResolver:
             threading.Thread(target=self._run_lookup, args=(name, answer, loop), name="resolver", daemon=True).start()
         return answer
 
-    def _on_done(self, name: tuple[str, int], done: asyncio.Future[list[Found]]) -> None:
+    def _on_done(self, name: tuple[str, int], done: asyncio.Future[list[AddressInfo]]) -> None:
         self._pending.pop(name, None)
         if not done.cancelled():
             done.exception()  # mark it retrieved, since all callers may have timed out
 
     def _run_lookup(
-        self, name: tuple[str, int], answer: asyncio.Future[list[Found]], loop: asyncio.AbstractEventLoop
+        self, name: tuple[str, int], answer: asyncio.Future[list[AddressInfo]], loop: asyncio.AbstractEventLoop
     ) -> None:
-        found: list[Found] | OSError
+        found: list[AddressInfo] | OSError
         try:
             found = self._look_up(*name, type=socket.SOCK_DGRAM)
         except OSError as error:
@@ -71,10 +72,10 @@ class HostResolver:
         except UnicodeError as error:  # not a valid host name
             found = OSError(socket.EAI_NONAME, str(error))
         with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(_answer, answer, found)
+            loop.call_soon_threadsafe(_complete_lookup, answer, found)
 
 
-def _answer(answer: asyncio.Future[list[Found]], found: list[Found] | OSError) -> None:
+def _complete_lookup(answer: asyncio.Future[list[AddressInfo]], found: list[AddressInfo] | OSError) -> None:
     if answer.done():
         return
     if isinstance(found, OSError):

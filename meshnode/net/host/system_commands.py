@@ -16,9 +16,9 @@ from meshnode.util.tasks import shielded
 
 ToolRunner = Callable[[Sequence[str]], Awaitable[bytes]]
 
-_PIECE = 64 * 1024
+_READ_BYTES = 64 * 1024
 _LINE_CHARACTERS = 200  # of stderr to include in an error
-_GONE_S = 1.0  # wait for a killed command; it is abandoned if its children keep its output open
+_KILL_WAIT_S = 1.0  # wait for a killed command; it is abandoned if its children keep its output open
 
 
 async def run_tool(command: Sequence[str], *, timeout_s: float = TOOL_S, most_bytes: int = TOOL_BYTES) -> bytes:
@@ -30,7 +30,7 @@ async def run_tool(command: Sequence[str], *, timeout_s: float = TOOL_S, most_by
 async def _run(command: Sequence[str], stderr: _StderrPipe, timeout_s: float, most_bytes: int) -> bytes:
     name = command[0]
     try:
-        process = await _start(command, stderr.end)
+        process = await _start(command, stderr.write_fd)
     except FileNotFoundError as error:
         raise TransportError(f"{name} is not installed") from error
     except (OSError, NotImplementedError) as error:  # some event loops do not support subprocesses
@@ -46,7 +46,9 @@ async def _run(command: Sequence[str], stderr: _StderrPipe, timeout_s: float, mo
         await _kill(process)
         raise
     if code != 0:
-        raise TransportError(": ".join(filter(None, (f"{name} exited with code {code}", stderr.first_untrusted()))))
+        raise TransportError(
+            ": ".join(filter(None, (f"{name} exited with code {code}", stderr.first_line_untrusted())))
+        )
     return output
 
 
@@ -57,26 +59,26 @@ class _StderrPipe:
     """
 
     def __init__(self) -> None:
-        self.end = asyncio.subprocess.DEVNULL
-        self._own: int | None = None
+        self.write_fd = asyncio.subprocess.DEVNULL
+        self._read_fd: int | None = None
         if sys.platform != "win32":  # there a read could block
-            self._own, self.end = os.pipe()
-            os.set_blocking(self._own, False)
+            self._read_fd, self.write_fd = os.pipe()
+            os.set_blocking(self._read_fd, False)
 
     def __enter__(self) -> _StderrPipe:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._own is not None:
-            os.close(self._own)
-            os.close(self.end)
+        if self._read_fd is not None:
+            os.close(self._read_fd)
+            os.close(self.write_fd)
 
-    def first_untrusted(self) -> str:
+    def first_line_untrusted(self) -> str:
         """Return the first line, truncated and with control characters replaced."""
         output = b""
-        if self._own is not None:
+        if self._read_fd is not None:
             with suppress(BlockingIOError):
-                output = os.read(self._own, _PIECE)
+                output = os.read(self._read_fd, _READ_BYTES)
         line = next((line.strip() for line in output.decode("utf-8", "replace").splitlines() if line.strip()), "")
         return "".join(each if each.isprintable() else "?" for each in line[:_LINE_CHARACTERS])
 
@@ -104,7 +106,7 @@ async def _start(command: Sequence[str], stderr: int) -> asyncio.subprocess.Proc
 async def _read_stdout(process: asyncio.subprocess.Process, name: str, most_bytes: int) -> bytes:
     assert process.stdout is not None
     output = bytearray()
-    while piece := await process.stdout.read(_PIECE):
+    while piece := await process.stdout.read(_READ_BYTES):
         output += piece
         if len(output) > most_bytes:
             raise TransportError(f"{name} printed more than {most_bytes} bytes")
@@ -120,7 +122,7 @@ async def _kill(process: asyncio.subprocess.Process) -> None:
             process.kill()
     assert process.stdout is not None
     with suppress(TimeoutError):
-        async with asyncio.timeout(_GONE_S):
-            while await process.stdout.read(_PIECE):
+        async with asyncio.timeout(_KILL_WAIT_S):
+            while await process.stdout.read(_READ_BYTES):
                 pass
             await process.wait()

@@ -50,26 +50,28 @@ class WifiGuard:
         self._now = now
         self.tool = TOOLS.get(sys.platform, "nmcli")  # the command that is queried
         self._read = platform_reader() if read is None else read
-        self._seen: tuple[Interface, ...] = ()
+        self._cached_interfaces: tuple[Interface, ...] = ()
         self._networks: Mapping[str, Network] = {}
-        self._until = float("-inf")
+        self._cache_expires_at = float("-inf")
         self._allowed: dict[str, Network] = {}  # the network of each interface allowed by the last check
 
     def follow(self, policy: WifiPolicy) -> None:
         """Set a new policy. The next check queries the networks again."""
         self._policy = policy
-        self._until = float("-inf")
+        self._cache_expires_at = float("-inf")
 
     async def look(self, interfaces: Sequence[Interface]) -> BlockedInterfaces:
         """Return the blocked interfaces. Networks are cached until the interfaces change or WIFI_POLL_S passes."""
         if self._policy.everywhere:
             self._allowed.clear()
             return BlockedInterfaces()
-        real = tuple(interface for interface in interfaces if not interface.loopback)
-        if real != self._seen or self._now() >= self._until:
-            self._networks = await self._read([interface.name for interface in real])
-            self._seen, self._until = real, self._now() + WIFI_POLL_S
+        external = tuple(interface for interface in interfaces if not interface.loopback)
+        if external != self._cached_interfaces or self._now() >= self._cache_expires_at:
+            self._networks = await self._read([interface.name for interface in external])
+            self._cached_interfaces, self._cache_expires_at = external, self._now() + WIFI_POLL_S
         reasons = blocked_reasons(self._networks, self._policy)
-        moved = any(name in self._allowed and self._allowed[name] != self._networks[name] for name in reasons)
+        newly_blocked = reasons.keys() & self._allowed.keys()
+        # After a change of network, unlike a change of policy, even an mDNS goodbye would reveal this node.
+        moved = any(self._allowed[name] != self._networks[name] for name in newly_blocked)
         self._allowed = {name: network for name, network in self._networks.items() if name not in reasons}
         return BlockedInterfaces(reasons, moved)

@@ -26,15 +26,19 @@ async def read_linux(
     interfaces: Iterable[str], *, run: ToolRunner = run_tool, is_wireless: Callable[[str], bool] = wireless
 ) -> dict[str, Network]:
     """Return the network that each interface is connected to."""
-    why, joined = NOT_LISTED, dict[str, set[bytes]]()
     try:
-        joined = parse_joined_untrusted(await run(COMMAND))
+        ssids_by_interface = parse_joined_untrusted(await run(COMMAND))
+        why_unknown = NOT_LISTED
     except TransportError as error:
-        why = str(error)
-    return {
-        name: _network(joined[name]) if name in joined else Wifi(None, why) if is_wireless(name) else Wired()
-        for name in interfaces
-    }
+        ssids_by_interface = {}
+        why_unknown = str(error)
+    networks: dict[str, Network] = {}
+    for name in interfaces:
+        if name in ssids_by_interface:
+            networks[name] = _network(ssids_by_interface[name])
+        else:  # the kernel still knows whether it is Wi-Fi
+            networks[name] = Wifi(None, why_unknown) if is_wireless(name) else Wired()
+    return networks
 
 
 def _network(ssids: set[bytes]) -> Network:

@@ -73,19 +73,19 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
         case Wifi(ssid):
             if policy.announce_on_untrusted_wifi or ssid in policy.trusted_ssids:
                 return None
-            return f"connected to {shown(ssid or b'')}, which is not in trusted_ssids"
+            return f"connected to {quote_ssid(ssid or b'')}, which is not in trusted_ssids"
 
 
-def shown(ssid: bytes) -> str:
+def quote_ssid(ssid: bytes) -> str:
     """Quote an untrusted SSID and escape it for a terminal.
 
     A printable SSID comes out as it must be written in `config.toml`.
     """
     text = ssid.decode("utf-8", "surrogateescape")
-    return '"' + "".join(map(_shown_character, text)) + '"'
+    return '"' + "".join(map(_escape_character, text)) + '"'
 
 
-def _shown_character(character: str) -> str:
+def _escape_character(character: str) -> str:
     if character in '"\\':
         return "\\" + character
     if character.isprintable():

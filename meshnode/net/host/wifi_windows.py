@@ -49,7 +49,7 @@ def _console_encoding() -> str:
 def parse_joined_untrusted(output: bytes, encoding: str) -> dict[str, Network]:
     """Map interface descriptions to networks. Only the first `SSID` after a GUID counts; later ones may be forged."""
     joined: dict[str, Network] = {}
-    before, interface = "", ""
+    previous_value, interface = "", ""
     for line in output.decode(encoding, "replace").split("\n"):
         found = _LINE.fullmatch(line.removesuffix("\r"))
         if found is None:
@@ -59,10 +59,10 @@ def parse_joined_untrusted(output: bytes, encoding: str) -> dict[str, Network]:
             if value:
                 joined[interface] = Wifi(value.encode("utf-8"))
             interface = ""
-        elif _GUID.fullmatch(value.strip()) and before:
-            interface = before
+        elif _GUID.fullmatch(value.strip()) and previous_value:
+            interface = previous_value  # the description is on the line above the GUID
             joined.setdefault(interface, Wifi(None, NOT_JOINED))
-        before = value.strip()
+        previous_value = value.strip()
     return joined
 
 
@@ -75,6 +75,7 @@ def ethernet_adapters() -> set[str]:
 
 
 def _interface_type(index: int) -> int | None:
+    """Return the IANA type of an interface, or None if Windows does not report it."""
     if sys.platform == "win32":
         row = ctypes.create_string_buffer(_ROW_BYTES)
         struct.pack_into("<I", row, _INDEX_AT, index)

@@ -13,9 +13,8 @@ from meshnode.limits import LABEL_BYTES
 from meshnode.net.iroh.library import close_info_untrusted, describe, stream_error
 from meshnode.net.iroh.liveness import Liveness
 from meshnode.net.iroh.streams import CHUNK_BYTES, IrohSideStream, SendQueue
-from meshnode.net.transport.closing import CloseInfo, closed_error
+from meshnode.net.transport.closing import CloseInfo, Deadline, closed_error
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.deadline import Deadline
 from meshnode.net.transport.interface import Route, SideStream, Sink
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
@@ -55,7 +54,7 @@ class IrohConnection:
         self._raw: iroh.Connection | None = None
         self._liveness: Liveness | None = None
         self._deadline = Deadline()
-        self._control, self._events = SendQueue(self._progressed), SendQueue(self._progressed)
+        self._control, self._events = SendQueue(self._notify_send_progress), SendQueue(self._notify_send_progress)
         self._control.put(greeting)
         self._control_stream: iroh.BiStream | None = None
         self._side_streams: set[IrohSideStream] = set()
@@ -71,11 +70,12 @@ class IrohConnection:
 
     async def run(self, handshake: Coroutine[None, None, None]) -> None:
         """Run the handshake and then the connection, until it has ended and its tasks are gone."""
-        self._spawn(self._shake_hands(handshake))
+        self._spawn(self._run_handshake(handshake))
         try:
             ending = await asyncio.shield(self._ending)
-            self._report(ending)
-            if ending.local and ending.code is not None and self._writers:
+            self._notify_ended(ending)
+            is_graceful_close = ending.local and ending.code is not None
+            if is_graceful_close and self._writers:
                 self._control.finish()
                 self._events.finish()
                 await asyncio.wait(self._writers, timeout=_FLUSH_S)  # iroh discards unacknowledged data on close
@@ -134,7 +134,7 @@ class IrohConnection:
         self._readers.append(self._spawn(self._deliver_untrusted(self._control_stream.recv(), control=True)))
         self._liveness = Liveness(self._raw, self._config)
         self._spawn(self._liveness.run_untrusted())
-        self._spawn(self._watch(self._liveness))
+        self._spawn(self._monitor_path(self._liveness))
         self._changed.ring()
 
     def send_control(self, data: bytes) -> None:
@@ -182,6 +182,7 @@ class IrohConnection:
     # --- Receiving.
 
     async def _read_events_untrusted(self, raw: iroh.Connection) -> None:
+        """Accept the peer's one event stream, and pass its data to the link once the peer is authenticated."""
         stream = await raw.accept_uni()
         self._spawn(self._refuse_further_event_streams(raw))
         if await self._await_authentication():
@@ -227,15 +228,16 @@ class IrohConnection:
     # --- Sending and liveness.
 
     def _send(self, queue: SendQueue, data: bytes) -> None:
+        """Queue data on an authenticated, open connection, and have a ping check that the peer is still there."""
         if self._liveness is not None and not self.closing:
             queue.put(data)
             self._liveness.record_written()
 
-    def _progressed(self) -> None:
+    def _notify_send_progress(self) -> None:
         if self.sink is not None and not self.closing:
             self.sink.progressed()
 
-    async def _watch(self, liveness: Liveness) -> None:
+    async def _monitor_path(self, liveness: Liveness) -> None:
         """Report each change of path, and abandon the connection once the peer stops answering pings."""
         while liveness.tick():
             await asyncio.sleep(_TICK_S)
@@ -255,18 +257,20 @@ class IrohConnection:
 
     # --- Tasks and shutdown.
 
-    async def _shake_hands(self, handshake: Coroutine[None, None, None]) -> None:
+    async def _run_handshake(self, handshake: Coroutine[None, None, None]) -> None:
+        """Run the handshake, and end the connection with a reason if it fails."""
         try:
             await handshake
         except TransportError as error:
             self._end(CloseInfo(None, str(error), local=False, unreachable=True))
         except iroh.IrohError as error:
-            if self._raw is None:
+            if self._raw is None:  # iroh's own handshake failed
                 self._end(CloseInfo(None, describe(error), local=False, unreachable=True))
             elif self._raw.close_reason() is None:  # otherwise the peer's reason is reported
                 self.close(CloseCode.NOT_AUTHENTICATED, "the greeting is incomplete")
 
     async def _await_peer_close(self, raw: iroh.Connection) -> None:
+        """End this connection with the peer's close code once iroh reports it closed."""
         ending = close_info_untrusted(await raw.closed())
         self._peer_closed = True
         self._changed.ring()
@@ -274,17 +278,18 @@ class IrohConnection:
         self._end(ending)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(self._guarded(work))
+        task = self._loop.create_task(self._run_guarded(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
         return task
 
-    async def _guarded(self, work: Coroutine[None, None, None]) -> None:
+    async def _run_guarded(self, work: Coroutine[None, None, None]) -> None:
         """Run a task. An exception closes only this connection."""
         try:
             await work
         except iroh.IrohError:
+            # Every stream fails when the peer closes the connection, which is reported separately.
             if self._raw is not None and self._raw.close_reason() is None:
                 self.close(CloseCode.PROTOCOL_ERROR, "a required stream was closed")
         except Exception:
@@ -292,10 +297,11 @@ class IrohConnection:
             self.close(CloseCode.INTERNAL, "internal error")
 
     def _end(self, ending: CloseInfo) -> None:
+        """Make `run` shut the connection down. Only the first reason counts."""
         if not self._ending.done():
             self._ending.set_result(ending)
 
-    def _report(self, ending: CloseInfo) -> None:
+    def _notify_ended(self, ending: CloseInfo) -> None:
         self.cancel_deadline()
         if self._liveness is not None:
             self._liveness.stop()

@@ -29,7 +29,7 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
 
 _GREETING = struct.Struct(">32sH")  # the process's instance id, and the length of the binding that follows
-_SETTLE_S = 0.5  # a new address usually comes before its routes
+_ROUTE_DELAY_S = 0.5  # a new address usually comes before its routes
 _SURVIVAL_S = 2.0  # how long connections get to answer after a network change
 
 logger = logging.getLogger("meshnode.net")
@@ -46,7 +46,7 @@ class IrohEndpoint:
         binding = seal_binding(key, mesh_id, self._spki, 0, TRANSPORT_IROH)
         self._greeting = _GREETING.pack(authenticator.instance, len(binding)) + binding
         self._connections: dict[IrohConnection, asyncio.Task[None]] = {}
-        self._rerouted = asyncio.Event()
+        self._addresses_changed = asyncio.Event()
         self._rebinding = asyncio.Lock()
         self._background = BackgroundTasks()
 
@@ -54,7 +54,7 @@ class IrohEndpoint:
         """Bind and start accepting. Raises TransportError."""
         await self.socket.open()
         if self.socket.relays:
-            self._background.spawn(self._follow_network())
+            self._background.spawn(self._rebind_after_network_changes())
 
     @property
     def port(self) -> int:
@@ -63,7 +63,7 @@ class IrohEndpoint:
 
     def rerouted(self) -> None:
         """Handle a change of local addresses."""
-        self._rerouted.set()
+        self._addresses_changed.set()
 
     async def dial(
         self,
@@ -78,7 +78,7 @@ class IrohEndpoint:
             if self._background.stopped:
                 raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
             connection = self._new_connection(address.label, opened_by_us=True)
-            opened = self._authenticator.expect_site(connection, expect_site, on_proven)
+            opened = self._authenticator.track_dial(connection, expect_site, on_proven)
             self._start(connection, self._connect(connection, address, alpn))
         seconds = self._authenticator.config.handshake_s
         try:
@@ -97,6 +97,7 @@ class IrohEndpoint:
         await self._unbind(lambda connection: connection.close(code, reason))
 
     async def _unbind(self, end: Callable[[IrohConnection], None]) -> None:
+        """Call `end` on every connection, wait until all have finished, and close the socket."""
         await self.socket.stop_accepting()
         for connection in self._connections:
             end(connection)
@@ -104,18 +105,19 @@ class IrohEndpoint:
             await asyncio.wait(self._connections.values())
         await self.socket.close()
 
-    async def _follow_network(self) -> None:
+    async def _rebind_after_network_changes(self) -> None:
         """Bind again after a network change that no connection survived.
 
         After a time offline, iroh would otherwise wait up to half a minute before it tries its relay again.
         """
         while True:
-            await self._rerouted.wait()
-            await asyncio.sleep(_SETTLE_S)
-            self._rerouted.clear()
+            await self._addresses_changed.wait()
+            await asyncio.sleep(_ROUTE_DELAY_S)
+            self._addresses_changed.clear()
             older = [connection for connection in self._connections if connection.usable]
             answers = await asyncio.gather(*(connection.ping(_SURVIVAL_S) for connection in older))
-            if any(answers) or any(each.usable and each not in older for each in self._connections):
+            connected_meanwhile = any(each.usable and each not in older for each in self._connections)
+            if any(answers) or connected_meanwhile:
                 continue
             async with self._rebinding:
                 await self._unbind(lambda connection: connection.abandon("the network changed"))
@@ -139,11 +141,11 @@ class IrohEndpoint:
         if self._authenticator.is_at_handshake_limit(source):
             await incoming.ignore()
         elif not proven and self._authenticator.handshaking >= self._authenticator.config.retry_from:
-            await incoming.retry()
+            await incoming.retry()  # under load, the dialer must first prove that its address is not spoofed
         else:
             connection = self._new_connection(source, opened_by_us=False)
             connection.address_proven = proven
-            self._authenticator.expect(connection)
+            self._authenticator.track_incoming(connection)
             self._start(connection, self._accept_untrusted(connection, incoming))
 
     async def _accept_untrusted(self, connection: IrohConnection, incoming: iroh.Incoming) -> None:
@@ -151,18 +153,19 @@ class IrohEndpoint:
         await self._authenticate_untrusted(connection, await accepting.connect())
 
     async def _authenticate_untrusted(self, connection: IrohConnection, raw: iroh.Connection) -> None:
+        """Read the peer's greeting, verify its binding, and give the result to the authenticator."""
         control = await connection.open_control(raw)
         instance, size = _GREETING.unpack(await control.read_exact(_GREETING.size))
-        binding = await control.read_exact(min(size, RECORD_BYTES + 1))
+        binding = await control.read_exact(min(size, RECORD_BYTES + 1))  # enough to detect an oversized one
         if connection.closing:
             return
         spki = _spki_of(raw.remote_id().to_bytes())
         try:
             peer = authenticate_binding_untrusted(binding, self._mesh_id, TRANSPORT_IROH, spki, instance)
         except TransportError as error:
-            self._authenticator.unproven(connection, error)
+            self._authenticator.on_authentication_failed(connection, error)
             return
-        self._authenticator.proven(connection, peer, raw.alpn().decode(), self._spki)
+        self._authenticator.on_authenticated(connection, peer, raw.alpn().decode(), self._spki)
         self._authenticator.confirmed(connection)  # an acceptor greets only a dialer that it has accepted
 
     def _new_connection(self, remote: str, *, opened_by_us: bool) -> IrohConnection:

@@ -28,6 +28,7 @@ _RELEASE_S = 0.1  # iroh releases a closed endpoint's port in the background
 
 
 def _write_in_bulk(builder: Any, value: bytes) -> None:
+    """Append bytes to a buffer of iroh's generated binding with one copy, in place of its slow `write`."""
     with builder._reserve(len(value)):
         start = ctypes.addressof(builder.rbuf.data.contents) + builder.rbuf.len
         ctypes.memmove(start, bytes(value), len(value))
@@ -40,7 +41,7 @@ iroh_ffi._UniffiRustBufferBuilder.write = _write_in_bulk  # type: ignore[method-
 async def bind(options: IrohOptions, alpns: Sequence[str]) -> iroh.Endpoint:
     """Bind an endpoint, preferably on `options.port`. Raises TransportError."""
     failure = ""
-    for port in (options.port, options.port, 0):
+    for port in (options.port, options.port, 0):  # twice, since a closed endpoint may still hold it; then any port
         for sockets in _socket_choices(options.listen, port):
             try:
                 return await _builder(options, alpns, sockets).bind()

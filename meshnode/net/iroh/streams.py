@@ -130,6 +130,7 @@ class IrohSideStream:
         self._reading = None
 
     def _close(self, *, abort: bool) -> None:
+        """Fail further reads and writes. Queued bytes are still sent, unless `abort` is set."""
         if self._closed:
             return
         self._closed = True
@@ -141,6 +142,7 @@ class IrohSideStream:
         self._spawn(self._release(abort=abort))
 
     async def _release(self, *, abort: bool) -> None:
+        """Stop both directions of iroh's stream, after sending the queued bytes unless `abort` is set."""
         # A pending call locks its half of the stream.
         await cancel_and_wait(self._reading, self._writing if abort else None)
         with suppress(iroh.IrohError):
@@ -153,6 +155,7 @@ class IrohSideStream:
         self._on_finished(self)
 
     async def _read_chunk(self) -> None:
+        """Read once from iroh into the buffer, and wake `read`. Data that arrives after a close is dropped."""
         try:
             data = await self._receive.read(CHUNK_BYTES)
         except iroh.IrohError as error:

@@ -82,7 +82,9 @@ class AnnouncementCache:
         self._own_site, self._own_tag = own_site, own_tag
         self._open = open_attestation
         self._instances: dict[str, _Entry] = {}
-        self._sites: dict[bytes, dict[str, None]] = {}  # site -> its instances, in the order they were first seen
+        self._instances_by_site: dict[
+            bytes, dict[str, None]
+        ] = {}  # site -> its instances, in the order they were first seen
         self._reported: dict[bytes, DiscoveredSite] = {}
         self._rejected: dict[str, SeenAnnouncement] = {}  # kept for display
 
@@ -96,67 +98,67 @@ class AnnouncementCache:
         """Return every announcement with its status, including rejected ones."""
         return [*(entry.seen() for entry in self._instances.values()), *self._rejected.values()]
 
-    def keeps(self, instance: str) -> bool:
+    def contains(self, instance: str) -> bool:
         """Return whether the instance is cached, as accepted or rejected."""
         return instance in self._instances or instance in self._rejected
 
     def would_keep(self, announcement: Announcement) -> bool:
-        """Return whether `saw` would cache it, so that the caller can skip the expensive address lookup."""
+        """Return whether `add` would cache it, so that the caller can skip the expensive address lookup."""
         entry = self._verify(announcement)
         if not entry.is_accepted:
-            return self.has_room(announcement.instance)
+            return self.can_list_rejected(announcement.instance)
         return announcement.instance in self._instances or self._evictions_for(entry) is not None
 
-    def has_room(self, instance: str) -> bool:
+    def can_list_rejected(self, instance: str) -> bool:
         """Return whether there is room to list the instance as rejected."""
         return instance in self._rejected or len(self._rejected) < REFUSED_ANNOUNCEMENTS
 
-    def malformed(self, instance: str, port: int, addresses: tuple[str, ...], reason: str) -> list[DiscoveryEvent]:
+    def add_malformed(self, instance: str, port: int, addresses: tuple[str, ...], reason: str) -> list[DiscoveryEvent]:
         """Record an instance that could not be parsed."""
-        changes = self.lost(instance)
+        changes = self.remove(instance)
         self._list_rejected(
             SeenAnnouncement(instance, AnnouncementStatus.MALFORMED, reason, port=port, addresses=addresses)
         )
         return [*changes, IgnoredAnnouncement(None, reason)]
 
-    def saw(self, announcement: Announcement) -> list[DiscoveryEvent]:
+    def add(self, announcement: Announcement) -> list[DiscoveryEvent]:
         """Add or update a resolved instance."""
         instance, site = announcement.instance, announcement.site
-        touched = {site}
+        affected_sites = {site}
         known = self._instances.get(instance)
         entry = self._verify(announcement)
         if not entry.is_accepted:
-            touched |= self._refuse(entry)
+            affected_sites |= self._reject(entry)
             ignored = [] if entry.status is AnnouncementStatus.OWN else [IgnoredAnnouncement(site, entry.reason)]
-            return [*ignored, *self._changes(touched)]
+            return [*ignored, *self._changes(affected_sites)]
         self._rejected.pop(instance, None)
-        if known is not None and known.announcement.site != site:
-            touched |= self._forget(instance)
+        if known is not None and known.announcement.site != site:  # another site has taken over the instance name
+            affected_sites |= self._forget(instance)
         if instance not in self._instances:
-            leaving = self._evictions_for(entry)
-            if leaving is None:
-                return self._changes(touched)
-            for other in leaving:
-                touched |= self._forget(other)
+            evicted = self._evictions_for(entry)
+            if evicted is None:  # the cache is full
+                return self._changes(affected_sites)
+            for other in evicted:
+                affected_sites |= self._forget(other)
         self._instances[instance] = entry
-        self._sites.setdefault(site, {})[instance] = None
-        return self._changes(touched)
+        self._instances_by_site.setdefault(site, {})[instance] = None
+        return self._changes(affected_sites)
 
-    def lost(self, instance: str) -> list[DiscoveryEvent]:
+    def remove(self, instance: str) -> list[DiscoveryEvent]:
         """Remove an instance that was withdrawn or stopped answering."""
         self._rejected.pop(instance, None)
         return self._changes(self._forget(instance))
 
     def recheck(self) -> list[DiscoveryEvent]:
         """Verify every attestation again after a keyring change."""
-        touched = set(self._sites)
+        affected_sites = set(self._instances_by_site)
         for instance, before in list(self._instances.items()):
             entry = self._verify(before.announcement)
             if entry.is_accepted:
                 self._instances[instance] = entry
             else:
-                self._refuse(entry)
-        return self._changes(touched)
+                self._reject(entry)
+        return self._changes(affected_sites)
 
     def _verify(self, claim: Announcement) -> _Entry:
         """Check that an announcement is signed by the site that it names, for the port that it names."""
@@ -167,8 +169,8 @@ class AnnouncementCache:
         try:
             attested = self._open(claim.attestation)
         except UnknownSignerError:
-            own = self._own_tag in (None, claim.tag)
-            return _Entry(claim, AnnouncementStatus.UNKNOWN_SITE if own else AnnouncementStatus.OTHER_MESH)
+            same_mesh = self._own_tag in (None, claim.tag)
+            return _Entry(claim, AnnouncementStatus.UNKNOWN_SITE if same_mesh else AnnouncementStatus.OTHER_MESH)
         except BadSignatureError:
             return _Entry(claim, AnnouncementStatus.BAD_ATTESTATION, FORGED)
         except EnvelopeError as error:
@@ -180,13 +182,13 @@ class AnnouncementCache:
             return _Entry(claim, AnnouncementStatus.WRONG_PORT, "the attested port differs from the announced port")
         return _Entry(claim, AnnouncementStatus.VERIFIED, "", attested.boot, attested.issued)
 
-    def _refuse(self, entry: _Entry) -> set[bytes]:
+    def _reject(self, entry: _Entry) -> set[bytes]:
         """Move an instance to the rejected list. Return the site that it belonged to, if any."""
         self._list_rejected(entry.seen())
         return self._forget(entry.announcement.instance)
 
     def _list_rejected(self, seen: SeenAnnouncement) -> None:
-        if self.has_room(seen.instance):  # when full, ignore new ones, so that a flood cannot displace any
+        if self.can_list_rejected(seen.instance):  # when full, ignore new ones, so that a flood cannot displace any
             self._rejected[seen.instance] = seen
 
     def _evictions_for(self, entry: _Entry) -> list[str] | None:
@@ -195,17 +197,17 @@ class AnnouncementCache:
         Members evict non-members; non-members evict nothing. Within a site, a newer boot evicts an older one, so that
         replayed attestations cannot hide the site.
         """
-        own = self._sites.get(entry.announcement.site)
-        if own is not None:
-            if len(own) < ANNOUNCEMENTS_PER_SITE:
+        same_site = self._instances_by_site.get(entry.announcement.site)
+        if same_site is not None:
+            if len(same_site) < ANNOUNCEMENTS_PER_SITE:
                 return []
-            oldest = min(own, key=lambda instance: self._instances[instance].rank)
+            oldest = min(same_site, key=lambda instance: self._instances[instance].rank)
             return [oldest] if self._instances[oldest].rank < entry.rank else None
-        if len(self._sites) < SEEN_SITES:
+        if len(self._instances_by_site) < SEEN_SITES:
             return []
-        non_member = next((seen for seen, sighting in self._reported.items() if not sighting.verified), None)
-        # Only a verified announcement has a boot id.
-        return None if not entry.boot or non_member is None else list(self._sites[non_member])
+        is_member = bool(entry.boot)  # only a verified announcement has a boot id
+        non_member = next((site for site, sighting in self._reported.items() if not sighting.verified), None)
+        return list(self._instances_by_site[non_member]) if is_member and non_member is not None else None
 
     def _forget(self, instance: str) -> set[bytes]:
         """Remove an instance. Return the site that it belonged to, if any."""
@@ -213,17 +215,17 @@ class AnnouncementCache:
         if entry is None:
             return set()
         site = entry.announcement.site
-        del self._sites[site][instance]
-        if not self._sites[site]:
-            del self._sites[site]
+        del self._instances_by_site[site][instance]
+        if not self._instances_by_site[site]:
+            del self._instances_by_site[site]
         return {site}
 
-    def _changes(self, touched: Iterable[bytes]) -> list[DiscoveryEvent]:
+    def _changes(self, affected_sites: Iterable[bytes]) -> list[DiscoveryEvent]:
         """Return the changes to these sites since they were last reported."""
         changes: list[DiscoveryEvent] = []
-        for site in sorted(touched):
+        for site in sorted(affected_sites):
             before = self._reported.get(site)
-            now = self._best(site) if site in self._sites else None
+            now = self._merge_instances(site) if site in self._instances_by_site else None
             if now == before:
                 continue
             if now is None:
@@ -234,12 +236,12 @@ class AnnouncementCache:
                 changes.append(now)
         return changes
 
-    def _best(self, site: bytes) -> DiscoveredSite:
+    def _merge_instances(self, site: bytes) -> DiscoveredSite:
         """Merge the instances of a site's newest boot, taking their addresses round-robin."""
-        every = [self._instances[instance] for instance in self._sites[site]]
-        top = max(every, key=lambda entry: entry.rank)
-        claim = top.announcement
-        same = [one.announcement for one in every if one.rank == top.rank and one.announcement.port == claim.port]
+        every = [self._instances[instance] for instance in self._instances_by_site[site]]
+        newest = max(every, key=lambda entry: entry.rank)
+        claim = newest.announcement
+        same = [one.announcement for one in every if one.rank == newest.rank and one.announcement.port == claim.port]
         found: dict[str, None] = {}
         for turn in range(max(len(one.addresses) for one in same)):
             found.update((one.addresses[turn], None) for one in same if turn < len(one.addresses))
@@ -250,8 +252,8 @@ class AnnouncementCache:
             claim.port,
             addresses,
             claim.attestation,
-            bool(top.boot),
-            top.boot,
+            bool(newest.boot),
+            newest.boot,
             claim.nearby,
             claim.name,
         )

@@ -37,7 +37,7 @@ from meshnode.util.notifier import ChangeNotifier
 
 ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
 _NOT_RECEIVED = "this node does not receive its own announcement"
-UNHEARD = (
+MULTICAST_BLOCKED = (
     f"{_NOT_RECEIVED}: a firewall or the network blocks multicast; allow UDP port 5353, or list device addresses in "
     "`peers`"
 )
@@ -52,7 +52,7 @@ class DiscoveryTiming:
 
     rescan_s: float = 5.0  # between interface scans
     sweep_s: float = 30.0  # between checks for instances that expired without a goodbye
-    heard_s: float = 5.0  # wait for our own announcement before reporting blocked multicast
+    self_check_s: float = 5.0  # wait for our own announcement before reporting blocked multicast
     resolve_s: float = 3.0  # for an instance to answer
     browse_s: float = 10.0  # minimum interval between queries
     requery_s: float = 120.0  # between periodic queries, since an outage may change no address
@@ -103,7 +103,7 @@ class Discovery:
         self._end_notice = on_over  # called when a notice's condition has cleared
         self._guard = guard
         self._blocked = BlockedInterfaces()  # updated only after the sockets on these interfaces are closed
-        self._goodbye = True  # whether to send an mDNS goodbye when the responder closes
+        self._send_goodbye = True  # whether to send an mDNS goodbye when the responder closes
         own_site, own_tag = own or ((None, None) if service is None else (service.site, service.tag))
         self._cache = AnnouncementCache(own_site, open_attestation, own_tag)
         self.selection = Selection(())
@@ -113,12 +113,12 @@ class Discovery:
         self._task: asyncio.Task[None] | None = None
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._wakeup = asyncio.Event()
-        self._stale = False  # `service` has changed since it was announced
+        self._announcement_outdated = False  # `service` has changed since it was announced
         self._browse_wanted = False
         self._received_own = False
         self._failures = 0
         self._ignored = 0
-        self._ignored_after = float("-inf")
+        self._next_ignored_notice_at = float("-inf")
 
     # --- public interface
 
@@ -146,7 +146,7 @@ class Discovery:
     def update(self, service: AnnouncedService) -> None:
         """Replace the announced service."""
         self._service = service
-        self._stale = True
+        self._announcement_outdated = True
         self._wakeup.set()
 
     def refresh(self) -> None:
@@ -184,10 +184,10 @@ class Discovery:
         return () if self._paths is None else self._paths.refused
 
     @property
-    def deaf(self) -> str:
+    def isolation_reason(self) -> str:
         """Why other machines cannot be discovered, or an empty string if they can."""
         state = self.state
-        beyond_loopback = self._paths is not None and self._paths.beyond
+        beyond_loopback = self._paths is not None and self._paths.beyond_loopback
         is_cut_off = not state.working or not beyond_loopback or self._is_isolated
         return state.reason or ONLY_LOOPBACK if is_cut_off else ""
 
@@ -209,26 +209,27 @@ class Discovery:
     # --- supervision
 
     async def _run(self) -> None:
+        """Run one responder after another until cancelled, backing off after a failure."""
         while True:
             try:
-                await self._session()
+                await self._run_responder()
             except Exception as error:  # report and retry everything, including bugs in zeroconf
                 expected = isinstance(error, (OSError, TransportError))
                 self._set_state(False, str(error) if expected else f"{type(error).__name__}: {error}")
                 self._failures += 1
-                longest = min(self._timing.retry_cap_s, self._timing.retry_s * 2 ** min(self._failures - 1, 16))
+                backoff_s = min(self._timing.retry_cap_s, self._timing.retry_s * 2 ** min(self._failures - 1, 16))
                 if self._blocked.reasons:
-                    longest = min(longest, self._timing.rescan_s)  # notice a move to an allowed network promptly
-                await self._wait(longest * (0.5 + self._random() / 2))
+                    backoff_s = min(backoff_s, self._timing.rescan_s)  # notice a move to an allowed network promptly
+                await self._wait(backoff_s * (0.5 + self._random() / 2))
 
     async def _wait(self, seconds: float) -> None:
         """Sleep until woken, for at most `seconds`."""
         await ChangeNotifier.wait(self._wakeup, seconds)
         self._wakeup.clear()
 
-    async def _session(self) -> None:
+    async def _run_responder(self) -> None:
         """Run one responder until its interfaces change or its sockets are reset."""
-        self._blocked, self._goodbye = await self._scan_network(), True
+        self._blocked, self._send_goodbye = await self._scan_network(), True
         paths = multicast_paths(self.selection)
         responder = self._make_responder(paths, self._instance_changed, self._timing.ttl_s)
         self._responder, self._paths, self._received_own = responder, paths, False
@@ -236,51 +237,52 @@ class Discovery:
             await responder.browse()
             self._set_state(True, _reach_problem(paths, self.selection))
             if self._service is not None:
-                self._stale = False
+                self._announcement_outdated = False
                 await responder.announce(self._service, announced_addresses(self.selection.used))
             self._failures = 0
-            await self._watch(responder, paths)
+            await self._maintain_responder(responder, paths)
         finally:
             self._responder = self._paths = None
             for task in self._resolving.values():
                 task.cancel()
-            await responder.close(goodbye=self._goodbye)
+            await responder.close(goodbye=self._send_goodbye)
 
-    async def _watch(self, responder: Responder, paths: Paths) -> None:
+    async def _maintain_responder(self, responder: Responder, paths: Paths) -> None:
         """Keep announcing and browsing. Return when the responder must be replaced, as after an address change."""
         clock = asyncio.get_running_loop().time
-        browsed_at = listening_since = swept_at = clock()
+        browsed_at = self_check_started = swept_at = clock()
         while True:
             await self._wait(self._timing.rescan_s)
             used = self.selection.used
             blocked = await self._scan_network()
-            self._goodbye = not blocked.moved
+            self._send_goodbye = not blocked.moved  # it would reveal this node to a network that the policy blocks
             has_changed = self.selection.used != used
             # Retry interfaces that failed, since a new IPv6 address is tentative at first.
-            if (has_changed or paths.refused) and multicast_paths(self.selection).hosts != paths.hosts:
-                return
-            if responder.is_reset:
+            needs_other_sockets = (has_changed or paths.refused) and multicast_paths(
+                self.selection
+            ).hosts != paths.hosts
+            if needs_other_sockets or responder.is_reset:
                 return
             self._blocked = blocked
-            self._stale = self._stale or has_changed
             if has_changed:  # a cable may have been unplugged or plugged in
+                self._announcement_outdated = True
                 self._set_state(True, _reach_problem(paths, self.selection))
-            if self._stale and self._service is not None:
-                self._stale = False
+            if self._announcement_outdated and self._service is not None:
+                self._announcement_outdated = False
                 await responder.change(self._service, announced_addresses(self.selection.used))
             since_query = clock() - browsed_at
             if since_query >= (self._timing.browse_s if self._browse_wanted else self._timing.requery_s):
                 self._browse_wanted, browsed_at = False, clock()
-                if clock() - listening_since >= self._timing.heard_s:
+                if clock() - self_check_started >= self._timing.self_check_s:
                     # Repeat the self-check: multicast can become blocked without any address changing.
-                    self._received_own, listening_since = False, clock()
+                    self._received_own, self_check_started = False, clock()
                 await responder.browse()
             if clock() - swept_at >= self._timing.sweep_s:
                 swept_at = clock()
-                self._sweep(responder)
-            if self._service is not None and clock() - listening_since >= self._timing.heard_s:
+                self._refresh_expired(responder)
+            if self._service is not None and clock() - self_check_started >= self._timing.self_check_s:
                 self._report_self_check(responder, paths)
-                self._browse_wanted |= not self._received_own
+                self._browse_wanted |= not self._received_own  # repeat a failed check soon
 
     async def _scan_network(self) -> BlockedInterfaces:
         """Update the selection, report a network change, and return the interfaces that the policy blocks."""
@@ -301,13 +303,17 @@ class Discovery:
             self._awaited_tool = ""
 
     def _report_self_check(self, responder: Responder, paths: Paths) -> None:
-        """Report whether multicast works, judging by whether this node has heard its own announcement."""
+        """Report whether multicast works, judging by whether this node has received its own announcement."""
         if self._received_own or self.selection.unplugged:
             self._set_state(True, _reach_problem(paths, self.selection))
         else:
-            self._set_state(True, f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else UNHEARD, unheard=True)
+            self._set_state(
+                True,
+                f"{_NOT_RECEIVED}: {responder.denial}" if responder.denial else MULTICAST_BLOCKED,
+                multicast_blocked=True,
+            )
 
-    def _set_state(self, working: bool, reason: str, *, unheard: bool = False) -> None:
+    def _set_state(self, working: bool, reason: str, *, multicast_blocked: bool = False) -> None:
         """Update the state, reporting each problem once when it starts and once when it clears.
 
         Being limited to loopback by the Wi-Fi policy is not a problem.
@@ -315,7 +321,7 @@ class Discovery:
         if reason == ONLY_LOOPBACK and self._blocked.reasons:
             reason = ""
         previous, self._working, self._problem = self._problem, working, reason
-        self._is_isolated = unheard or bool(self.selection.unplugged)
+        self._is_isolated = multicast_blocked or bool(self.selection.unplugged)
         if reason and reason != previous:
             self._on_notice(DISCOVERY_NOTICE, None, reason)
         elif previous and not reason:
@@ -331,37 +337,37 @@ class Discovery:
         if instance == responder.own_instance:
             self._received_own = self._received_own or not gone
         elif gone:
-            self._dispatch(self._cache.lost(instance))
+            self._dispatch(self._cache.remove(instance))
         else:
             self._process(responder, instance)
 
     def _process(self, responder: Responder, instance: str) -> None:
-        """Process an instance from the cache, resolve its missing records, or discard it."""
+        """Store an instance whose DNS records zeroconf already has, or start a query for the missing ones."""
         summary = responder.cached_summary(instance)
         if summary is not None and not self._needs_addresses_untrusted(summary):  # no need to resolve its addresses
-            self._take_untrusted(responder, summary)
+            self._store_untrusted(responder, summary)
             return
         resolved = responder.cached(instance)
         if resolved is not None:
-            self._take_untrusted(responder, resolved)
+            self._store_untrusted(responder, resolved)
         elif instance in self._resolving:
             return
         elif len(self._resolving) < RESOLVES_AT_ONCE:
             task = asyncio.create_task(self._resolve(responder, instance))
             self._resolving[instance] = task
             task.add_done_callback(lambda _: self._resolving.pop(instance, None))
-        elif not self._cache.keeps(instance):
+        elif not self._cache.contains(instance):  # too many queries are running, as in a flood
             responder.forget(instance)
 
     async def _resolve(self, responder: Responder, instance: str) -> None:
         resolved = await responder.resolve(instance, self._timing.resolve_s)
         if resolved is None:
-            self._dispatch(self._cache.lost(instance))
+            self._dispatch(self._cache.remove(instance))
             responder.forget(instance)
         else:
-            self._take_untrusted(responder, resolved)
+            self._store_untrusted(responder, resolved)
 
-    def _sweep(self, responder: Responder) -> None:
+    def _refresh_expired(self, responder: Responder) -> None:
         """Resolve expired records again, dropping instances that no longer answer."""
         for instance in self._cache.instances():
             self._process(responder, instance)
@@ -371,10 +377,10 @@ class Discovery:
         try:
             announcement = parse_txt_untrusted(summary.instance, summary.port, summary.properties, ())
         except MalformedError:
-            return self._cache.has_room(summary.instance)
+            return self._cache.can_list_rejected(summary.instance)
         return self._cache.would_keep(announcement)
 
-    def _take_untrusted(self, responder: Responder, resolved: ResolvedInstance) -> None:
+    def _store_untrusted(self, responder: Responder, resolved: ResolvedInstance) -> None:
         """Pass an instance to the cache, without the addresses that cannot be dialed or lead back to this node."""
         own_port = 0 if self._service is None else self._service.port
         port = resolved.port or 0
@@ -383,10 +389,10 @@ class Discovery:
         try:
             announcement = parse_txt_untrusted(resolved.instance, resolved.port, resolved.properties, hosts)
         except MalformedError as error:
-            self._dispatch(self._cache.malformed(resolved.instance, port, hosts, str(error)))
+            self._dispatch(self._cache.add_malformed(resolved.instance, port, hosts, str(error)))
         else:
-            self._dispatch(self._cache.saw(announcement))
-        if not self._cache.keeps(resolved.instance):
+            self._dispatch(self._cache.add(announcement))
+        if not self._cache.contains(resolved.instance):
             responder.forget(resolved.instance)
 
     def _dispatch(self, changes: list[DiscoveryEvent]) -> None:
@@ -403,18 +409,18 @@ class Discovery:
     def _count_ignored(self, one: IgnoredAnnouncement, now: float) -> None:
         """Post at most one notice a minute, with a count, since any host can send invalid announcements."""
         self._ignored += 1
-        if now >= self._ignored_after:
+        if now >= self._next_ignored_notice_at:
             others = self._ignored - 1
             text = f"{one.reason} (and {others} more since the last notice)" if others else one.reason
             self._on_notice("announcement-ignored", one.site, text)
-            self._ignored, self._ignored_after = 0, now + self._timing.ignored_s
+            self._ignored, self._next_ignored_notice_at = 0, now + self._timing.ignored_s
 
 
 def _reach_problem(paths: Paths, selection: Selection) -> str:
     """Explain why multicast cannot leave this machine, or return an empty string."""
     if selection.unplugged:
         return NO_NETWORK
-    if paths.beyond:
+    if paths.beyond_loopback:
         return ""
-    misnamed = selection.misnamed(ALLOW)
-    return "; ".join((*filter(None, (misnamed,)), ONLY_LOOPBACK, *paths.refused))
+    unmatched = selection.describe_unmatched(ALLOW)
+    return "; ".join((*filter(None, (unmatched,)), ONLY_LOOPBACK, *paths.refused))

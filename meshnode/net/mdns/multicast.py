@@ -23,10 +23,10 @@ _IP_MULTICAST_ALL, _IPV6_MULTICAST_ALL = 49, 29
 
 
 class Paths(msgspec.Struct, frozen=True):
-    """The local addresses to multicast from. `beyond` is False if they are all loopback."""
+    """The local addresses to multicast from. `beyond_loopback` is False if they are all loopback."""
 
     hosts: tuple[str, ...]
-    beyond: bool
+    beyond_loopback: bool
     refused: tuple[str, ...]  # one message per interface that cannot multicast
     names: frozenset[str] = frozenset()  # of the interfaces that are used
 
@@ -42,11 +42,11 @@ def multicast_paths(selection: Selection) -> Paths:
     reason: zeroconf either skips an interface silently or raises with its sockets still open.
     """
     if not selection.used:
-        raise TransportError(_none_left(selection))
-    paths = _paths(selection.used)
+        raise TransportError(_why_no_interface(selection))
+    paths = _probe_interfaces(selection.used)
     if not paths.hosts and selection.spare:
-        spare = _paths(selection.spare)
-        paths = Paths(spare.hosts, spare.beyond, (*paths.refused, *spare.refused), spare.names)
+        spare = _probe_interfaces(selection.spare)
+        paths = Paths(spare.hosts, spare.beyond_loopback, (*paths.refused, *spare.refused), spare.names)
     if not paths.hosts:
         raise TransportError(f"no interface can multicast: {'; '.join(paths.refused)}")
     _try_port(paths.dual_stack)
@@ -55,22 +55,22 @@ def multicast_paths(selection: Selection) -> Paths:
 
 def multicast_problems(interface: Interface) -> tuple[str, ...]:
     """Return the reasons why an interface cannot multicast, or nothing if any of its addresses can."""
-    paths = _paths((interface,))
+    paths = _probe_interfaces((interface,))
     return () if paths.hosts else paths.refused
 
 
-def _none_left(selection: Selection) -> str:
+def _why_no_interface(selection: Selection) -> str:
     if not selection.skipped:
         return "no network interface has an address"
     return f"every network interface is skipped: {'; '.join(f'{name}: {why}' for name, why in selection.skipped)}"
 
 
-def _paths(interfaces: Sequence[Interface]) -> Paths:
+def _probe_interfaces(interfaces: Sequence[Interface]) -> Paths:
     """Try the multicast group on each interface, and return the addresses that work and why the others do not."""
     hosts: list[str] = []
     refused: list[str] = []
     names: set[str] = set()
-    beyond, ipv4_only = False, _must_choose_ipv4(interfaces)
+    beyond_loopback, ipv4_only = False, _must_choose_ipv4(interfaces)
     for interface in interfaces[:MULTICAST_INTERFACES]:
         candidates = [host for host in _candidates(interface) if not (ipv4_only and ":" in host)]
         if not candidates:
@@ -84,8 +84,8 @@ def _paths(interfaces: Sequence[Interface]) -> Paths:
                 continue
             hosts.append(host)
             names.add(interface.name)
-            beyond = beyond or not interface.loopback
-    return Paths(tuple(hosts), beyond, tuple(refused), frozenset(names))
+            beyond_loopback = beyond_loopback or not interface.loopback
+    return Paths(tuple(hosts), beyond_loopback, tuple(refused), frozenset(names))
 
 
 def _must_choose_ipv4(interfaces: Sequence[Interface]) -> bool:

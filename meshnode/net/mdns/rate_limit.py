@@ -46,13 +46,13 @@ class TimeBudget:
         known = self._hosts.get(host)
         if known is None:
             if len(self._hosts) >= HOSTS:
-                self._forget_silent(now)
+                self._drop_full_buckets(now)
             if len(self._hosts) >= HOSTS:
                 host = _OTHERS
             known = self._hosts.setdefault(host, _Bucket(BURST_S, now))
         return _refilled(known, HOST, now)
 
-    def _forget_silent(self, now: float) -> None:
+    def _drop_full_buckets(self, now: float) -> None:
         """Drop full buckets, which are equivalent to new ones."""
         for host, bucket in list(self._hosts.items()):
             if _refilled(bucket, HOST, now).left_s >= BURST_S:
@@ -60,6 +60,7 @@ class TimeBudget:
 
 
 def _refilled(bucket: _Bucket, share: float, now: float) -> _Bucket:
+    """Credit a bucket with `share` seconds for each second since its last refill, and return it."""
     bucket.left_s = min(BURST_S, bucket.left_s + share * max(0.0, now - bucket.at))
     bucket.at = now
     return bucket

@@ -70,7 +70,7 @@ class Responder:
         self._on_instance = on_instance
         self._ttl_s = ttl_s
         self._info: AsyncServiceInfo | None = None
-        self._claimed: str | None = None  # the label that is being claimed
+        self._probing_label: str | None = None  # the label that is being claimed
         self._browser: AsyncServiceBrowser | None = None
         self.is_reset = False  # Windows' event loop has stopped reading one of the sockets
         self.denial = ""  # the error with which the system seems to forbid multicast
@@ -86,13 +86,15 @@ class Responder:
 
         This node's own records are dropped from the cache first, so `on_instance` shows whether multicast still works.
         """
-        if self._browser is None:
+        if self._browser is None:  # on the first call, restrict and rate-limit zeroconf's sockets
             await self._zeroconf.zeroconf.async_wait_for_start()
             budget = TimeBudget()
             for reader in self._zeroconf.zeroconf.engine.readers:
                 receive_joined_groups_only(reader.transport.get_extra_info("socket"))
                 reader.transport.set_protocol(
-                    RateLimitedProtocol(reader.transport.get_protocol(), budget, time.perf_counter, self._failed)
+                    RateLimitedProtocol(
+                        reader.transport.get_protocol(), budget, time.perf_counter, self._on_socket_error
+                    )
                 )
         else:
             await self._browser.async_cancel()
@@ -107,7 +109,7 @@ class Responder:
             question_type=zeroconf.DNSQuestionType.QM,
         )
 
-    def _failed(self, error: Exception) -> None:
+    def _on_socket_error(self, error: Exception) -> None:
         """Note the socket errors that matter: a reset, which needs a new responder, and a denial by macOS."""
         self.is_reset |= isinstance(error, ConnectionResetError) or getattr(error, "winerror", 0) == _PORT_UNREACHABLE
         if isinstance(error, OSError) and is_local_network_denial(error):
@@ -118,17 +120,17 @@ class Responder:
 
     async def announce(self, service: AnnouncedService, addresses: tuple[str, ...]) -> None:
         """Claim the instance name and announce the service. A name in use gets a numeric suffix."""
-        info = self._describe(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
-        self._claimed = instance_label(service).lower()
+        info = self._service_info(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
+        self._probing_label = instance_label(service).lower()
         try:
             async with asyncio.timeout(PROBE_S):
                 sent = await self._zeroconf.async_register_service(info, allow_name_change=True)
         except (TimeoutError, zeroconf.Error):
             # The site id makes honest names unique, so announce anyway rather than let a dispute silence us.
-            info = self._describe(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
+            info = self._service_info(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
             sent = await self._zeroconf.async_register_service(info, cooperating_responders=True)
         finally:
-            self._claimed = None
+            self._probing_label = None
         self._info = info
         await sent
 
@@ -137,10 +139,10 @@ class Responder:
         if self._info is None:
             await self.announce(service, addresses)
             return
-        self._info = self._describe(service, addresses, self._info.name)
+        self._info = self._service_info(service, addresses, self._info.name)
         await (await self._zeroconf.async_update_service(self._info))
 
-    def _describe(self, service: AnnouncedService, addresses: tuple[str, ...], name: str) -> AsyncServiceInfo:
+    def _service_info(self, service: AnnouncedService, addresses: tuple[str, ...], name: str) -> AsyncServiceInfo:
         properties = {
             b"v": b"1",
             b"tag": service.tag.hex().encode("ascii"),
@@ -196,7 +198,7 @@ class Responder:
         Otherwise zeroconf keeps up to 10,000 records, lists them as known answers in every query, replays them to each
         new browser and schedules their refresh.
         """
-        if self._claimed is not None and instance.startswith(self._claimed):
+        if self._probing_label is not None and instance.startswith(self._probing_label):
             return  # zeroconf needs these records to detect a name conflict
         cache = self._zeroconf.zeroconf.cache
         records = cache.entries_with_name(instance)

@@ -50,7 +50,7 @@ _PACE = 1.25  # congestion windows per round trip
 
 def is_side_stream(stream_id: int) -> bool:
     """Return whether a stream is bidirectional and not the control stream."""
-    return stream_id != 0 and not stream_id & 2
+    return stream_id != 0 and not stream_id & 2  # that bit marks a unidirectional stream (RFC 9000 §2.1)
 
 
 def configuration(
@@ -94,10 +94,10 @@ class ReceiveWindow(Limit):
     def consume(self, size: int) -> bool:
         """Mark bytes as consumed. Return whether a window update should be sent."""
         self._consumed += size
-        opening = self._consumed + self._window - self._granted
-        if opening < self._window // 2:
+        increase = self._consumed + self._window - self._granted
+        if increase < self._window // 2:  # update in large steps, to save frames
             return False
-        self._granted += opening
+        self._granted += increase
         return True
 
 
@@ -136,16 +136,19 @@ class _ObservedReno(RenoCongestionControl):
             self.unanswered_since = packet.sent_time
 
     def on_packet_acked(self, *, now: float, packet: QuicSentPacket) -> None:
+        """Restart the wait for an ack if packets remain in flight, and record that this size got through."""
         super().on_packet_acked(now=now, packet=packet)
         self.unanswered_since = now if self.bytes_in_flight else None
         self._path.arrived(packet.sent_bytes)
 
     def on_packets_expired(self, *, packets: Iterable[QuicSentPacket]) -> None:
+        """Report the packets that aioquic gave up on to path MTU discovery, as a loss."""
         expired = list(packets)
         super().on_packets_expired(packets=expired)
         self._path.lost(min((packet.sent_bytes for packet in expired), default=0))
 
     def on_packets_lost(self, *, now: float, packets: Iterable[QuicSentPacket]) -> None:
+        """Report the smallest lost packet to path MTU discovery: losing only large ones suggests a lower MTU."""
         lost = list(packets)
         super().on_packets_lost(now=now, packets=lost)
         self._path.lost(min((packet.sent_bytes for packet in lost), default=0))
@@ -160,6 +163,7 @@ class _LanPacer(QuicPacketPacer):
     """A pacer with larger bursts and a rate slightly above one window per round trip (RFC 9002 §7.7)."""
 
     def update_rate(self, congestion_window: int, smoothed_rtt: float) -> None:
+        """Set the rate, and allow bursts of `_BURST_BYTES`, but at most one window. `bucket_max` is in seconds."""
         super().update_rate(congestion_window, smoothed_rtt / _PACE)
         burst_s = _BURST_BYTES * smoothed_rtt / (_PACE * congestion_window)
         self.bucket_max = max(self.bucket_max, min(burst_s, smoothed_rtt / _PACE))
@@ -189,10 +193,10 @@ class MutualConnection(QuicConnection):
         self._local_max_streams_uni.value = self._local_max_streams_uni.sent = PEER_STREAMS
         self._local_max_stream_data_bidi_local = self._local_max_stream_data_bidi_remote = SIDE_STREAM_WINDOW_BYTES
         self._path_size = PathSize(datagram_sizes)
-        self._measured: NetworkAddress | None = None  # the peer address that `_path_size` applies to
-        self._control = self._loss._cc = _ObservedReno(self._path_size)  # congestion control
+        self._mtu_address: NetworkAddress | None = None  # the peer address that `_path_size` applies to
+        self._congestion = self._loss._cc = _ObservedReno(self._path_size)
         self._loss._pacer = _LanPacer(max_datagram_size=self._path_size.size)
-        self._unacked = 0  # received packets not yet acknowledged
+        self._packets_to_ack = 0  # received packets not yet acknowledged
 
     def _initialize(self, peer_cid: bytes) -> None:
         """Make a server ask for the client's certificate, now that its TLS context exists."""
@@ -279,7 +283,7 @@ class MutualConnection(QuicConnection):
     @property
     def unanswered_since(self) -> float | None:
         """The time since which an acknowledgement has been outstanding, or None."""
-        return self._control.unanswered_since
+        return self._congestion.unanswered_since
 
     @property
     def proven_address(self) -> NetworkAddress | None:
@@ -296,12 +300,12 @@ class MutualConnection(QuicConnection):
         if space is not None:
             self._ack_delay = _ACK_S
         super().receive_datagram(data, addr, now)
-        if space is None or space.ack_at is None:
-            self._unacked = 0
+        if space is None or space.ack_at is None:  # still in the handshake, or no ack is due
+            self._packets_to_ack = 0
             return
-        self._unacked += 1
+        self._packets_to_ack += 1
         in_order = space.largest_received_packet == before + 1
-        if self._unacked >= _ACK_PACKETS or not in_order:  # report gaps immediately (RFC 9000 §13.2.1)
+        if self._packets_to_ack >= _ACK_PACKETS or not in_order:  # report gaps immediately (RFC 9000 §13.2.1)
             space.ack_at = min(space.ack_at, now - _TICK_S)
 
     # --- Path MTU.
@@ -321,8 +325,8 @@ class MutualConnection(QuicConnection):
 
     def datagrams_to_send(self, now: float) -> list[tuple[bytes, NetworkAddress]]:
         """Return the pending datagrams, sized for the path, and an MTU probe if one is due."""
-        if self._network_paths[0].addr != self._measured:
-            self._measured = self._network_paths[0].addr
+        if self._network_paths[0].addr != self._mtu_address:  # a new path may have another MTU
+            self._mtu_address = self._network_paths[0].addr
             self._path_size.moved(now)
         timeout_s = max(_PROBE_S, _PROBE_TIMEOUTS * self._loss.get_probe_timeout())
         probe = self._path_size.probe(now, timeout_s) if self._can_probe else None
@@ -331,8 +335,8 @@ class MutualConnection(QuicConnection):
         if space is not None and space.ack_at is not None and self._has_pending_data:
             space.ack_at = min(space.ack_at, now - _TICK_S)  # piggyback the ack
         flight = super().datagrams_to_send(now)
-        if space is not None and space.ack_at is None:
-            self._unacked = 0
+        if space is not None and space.ack_at is None:  # the ack has been sent
+            self._packets_to_ack = 0
         if probe is not None and self._can_probe:  # the connection may have just closed
             flight += self._size_probe(probe, now)
         return flight
@@ -358,7 +362,7 @@ class MutualConnection(QuicConnection):
     def _resize(self, size: int) -> None:
         if size != self._max_datagram_size:
             self._max_datagram_size = self._loss._pacer._max_datagram_size = size
-            self._control.resize(size)
+            self._congestion.resize(size)
 
     def _size_probe(self, probe: Probe, now: float) -> list[tuple[bytes, NetworkAddress]]:
         """Build a datagram with a PING padded to the probe size (RFC 9000 §14.4).

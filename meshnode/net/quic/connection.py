@@ -1,7 +1,7 @@
 """One QUIC connection: its handshake, streams and shutdown (profile §7).
 
 Peer input is delivered to the link, closes the connection, or is ignored. Receiving and writing only change aioquic's
-state. The endpoint then calls `settle`, which processes the events of all received datagrams and transmits once, so
+state. The endpoint then calls `process`, which processes the events of all received datagrams and transmits once, so
 that acks and replies share packets.
 
 ===========  =============  ==========================================================================
@@ -12,14 +12,14 @@ handshaken   `_handshaken`  TLS is complete, and the owner has been given the pe
 usable       `usable`       the peer is accepted, and stream data goes to `sink`
 closing      `closing`      this side has decided to close, and discards stream data
 ended        `ending`       the sink and the owner have been told, exactly once
-gone         after `_gone`  the timer is cancelled and the connection ids are released
+released     `_release`     the timer is cancelled and the connection ids are released
 ===========  =============  ==========================================================================
 
 In TLS 1.3 the dialer finishes its handshake before the acceptor has seen the dialer's certificate. An outgoing
 connection therefore becomes usable only when the acceptor confirms the handshake or sends data.
 
-An ended connection stays routed until it is gone, so that a peer that missed the close gets it again. `abandon` skips
-that, and sends nothing.
+An ended connection stays routed until it is released, so that a peer that missed the close gets it again. `abandon`
+skips that, and sends nothing.
 """
 
 from __future__ import annotations
@@ -37,9 +37,8 @@ from meshnode.net.quic.driver import Driver
 from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
 from meshnode.net.quic.keepalive import Keepalive
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
-from meshnode.net.transport.closing import CloseInfo, close_code_of
+from meshnode.net.transport.closing import CloseInfo, Deadline, close_code_of
 from meshnode.net.transport.config import EndpointConfig
-from meshnode.net.transport.deadline import Deadline
 from meshnode.net.transport.interface import Route, SideStream, Sink
 from meshnode.net.udp.datagram_socket import address_text, host_of
 from meshnode.net.udp.source_address import Address
@@ -55,13 +54,13 @@ class Owner(Protocol):
     def send_all(self, flight: list[tuple[bytes, Address]]) -> list[int]:
         """Send datagrams in order. Return the sizes of those too large for the interface."""
 
-    def touch(self, connection: Connection) -> None:
-        """Schedule the connection's `settle` for this wake-up."""
+    def schedule(self, connection: Connection) -> None:
+        """Schedule the connection's `process` for this wake-up."""
 
-    def learn(self, connection: Connection, connection_id: bytes) -> None:
+    def add_connection_id(self, connection: Connection, connection_id: bytes) -> None:
         """Route datagrams with this id to the connection."""
 
-    def forget(self, connection: Connection, connection_id: bytes) -> None:
+    def remove_connection_id(self, connection: Connection, connection_id: bytes) -> None:
         """Stop routing this id."""
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
@@ -71,9 +70,9 @@ class Owner(Protocol):
         """Handle the peer's acceptance of an outgoing connection."""
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        """Handle the close. The connection's ids stay routed until `gone`."""
+        """Handle the close. The connection's ids stay routed until `release`."""
 
-    def gone(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         """Forget the connection."""
 
 
@@ -102,12 +101,12 @@ class Connection:
         self.keepalive = Keepalive(quic, self._wake, config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
         self._deadline = Deadline()
-        self._moves_from = 0.0  # earliest time to report another address change
-        self._early_bytes = 0
+        self._next_move_report_at = 0.0  # earliest time to report another address change
+        self._handshake_bytes = 0
         self._asked_for_ack = False
         self._handshaken = False
         self._deferred_close: tuple[CloseCode, str] | None = None
-        self._chunks: dict[int, list[bytes]] = {}
+        self._received_by_stream: dict[int, list[bytes]] = {}
         self._side_streams = SideStreams(quic, self._wake, opened_by_us=opened_by_us)
         self._opened_streams: list[SideStream] = []  # by the peer, in this wake-up
         self._control_backlog = bytearray()  # outgoing bytes, held until the client opens the control stream
@@ -115,22 +114,23 @@ class Connection:
     # --- Called by the endpoint.
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
-        """Receive one datagram. The caller must call `settle` afterwards."""
+        """Receive one datagram. The caller must call `process` afterwards."""
         self.keepalive.record_received()
         if not self._handshaken:
-            self._early_bytes += len(data)
-            if self._early_bytes > self._config.handshake_bytes:
+            self._handshake_bytes += len(data)
+            if self._handshake_bytes > self._config.handshake_bytes:
                 self.abandon("handshake size limit exceeded")
                 return
         self._driver.receive_untrusted(data, address)
 
-    def settle(self) -> None:
+    def process(self) -> None:
         """Process pending events, then transmit."""
         self._process_events_untrusted()
-        self._check_bounds()
+        self._enforce_buffer_limits()
         if self.ending is None and self.quic.ending is not None:
-            self._finish(self.quic.ending)
+            self._end_from_event(self.quic.ending)
         if self.ending is None and self._control_backlog and self.quic.has_stream(_CONTROL):
+            # The dialer has now opened the control stream, so the bytes that waited for it can go.
             backlog, self._control_backlog = bytes(self._control_backlog), bytearray()
             self._write(_CONTROL, backlog)
         if self.ending is None and self.sink is not None:
@@ -159,7 +159,7 @@ class Connection:
     def abandon(self, reason: str) -> None:
         """Drop the connection without sending anything, because the peer is unauthenticated or gone."""
         self._end(CloseInfo(None, reason, local=True))
-        self._gone()
+        self._release()
 
     def use(self, sink: Sink) -> None:
         """Mark the connection as mutually authenticated and deliver its streams to `sink`."""
@@ -172,8 +172,8 @@ class Connection:
         """Close and transmit immediately, for when the socket is about to close."""
         self.close(code, reason)
         self._send_deferred_close()
-        self.settle()
-        self._gone()
+        self.process()
+        self._release()
 
     # --- Called by the link and the authenticator.
 
@@ -268,15 +268,19 @@ class Connection:
         if not self.opened_by_us and not self.quic.decrypted_something:
             self.abandon("no packet could be decrypted")
         if self.closing:
-            self._chunks.clear()
+            self._received_by_stream.clear()
             if self.quic.confirmed:
                 self._send_deferred_close()
             return
         # Stream data also shows that the peer accepted us, in case the confirmation was lost.
-        if self._handshaken and not self.usable and (self.quic.confirmed or self._chunks or self._opened_streams):
+        if (
+            self._handshaken
+            and not self.usable
+            and (self.quic.confirmed or self._received_by_stream or self._opened_streams)
+        ):
             self._owner.confirmed(self)
-        if self._chunks and self.sink is not None:
-            chunks, self._chunks = self._chunks, {}
+        if self._received_by_stream and self.sink is not None:
+            chunks, self._received_by_stream = self._received_by_stream, {}
             self.sink.received_untrusted(
                 b"".join(chunks.get(_CONTROL, ())), b"".join(chunks.get(self._peer_events, ()))
             )
@@ -300,24 +304,26 @@ class Connection:
             case events.PingAcknowledged():
                 self.keepalive.answered(event.uid)
             case events.ConnectionIdIssued():
-                self._owner.learn(self, event.connection_id)
+                self._owner.add_connection_id(self, event.connection_id)
             case events.ConnectionIdRetired():
-                self._owner.forget(self, event.connection_id)
+                self._owner.remove_connection_id(self, event.connection_id)
             case events.StreamReset() | events.StopSendingReceived() | events.DatagramFrameReceived():
                 self.close(CloseCode.PROTOCOL_ERROR, "stream resets and QUIC datagrams are not allowed")
             case events.ConnectionTerminated():
-                self._finish(event)
-                self._gone()
+                self._end_from_event(event)
+                self._release()
 
     def _stream_data_untrusted(self, event: events.StreamDataReceived) -> None:
+        """Collect data of the control or event stream, which the link gets once all events are handled."""
         if event.stream_id not in (_CONTROL, self._peer_events):
             self.close(CloseCode.PROTOCOL_ERROR, f"stream {event.stream_id} is neither the control nor an event stream")
         elif not self._handshaken:
             self.close(CloseCode.NOT_AUTHENTICATED, "stream data before the handshake")
         elif event.data:
-            self._chunks.setdefault(event.stream_id, []).append(event.data)
+            self._received_by_stream.setdefault(event.stream_id, []).append(event.data)
 
     def _side_stream_event_untrusted(self, event: StreamEvent) -> None:
+        """Pass an event to its side stream, and queue the stream for the link if the peer has just opened it."""
         if not self._handshaken:
             self.close(CloseCode.NOT_AUTHENTICATED, "stream data before the handshake")
         elif (opened := self._side_streams.handle_untrusted(event)) is not None:
@@ -326,12 +332,12 @@ class Connection:
     def _check_migration(self) -> None:
         """Report a validated change of peer address, at most once per LINK_MOVE_S."""
         address = self.quic.proven_address
-        if address is not None and address != self.address and self._loop.time() >= self._moves_from:
-            self.address, self._moves_from = address, self._loop.time() + LINK_MOVE_S
+        if address is not None and address != self.address and self._loop.time() >= self._next_move_report_at:
+            self.address, self._next_move_report_at = address, self._loop.time() + LINK_MOVE_S
             if self.ending is None and self.sink is not None:
                 self.sink.moved()
 
-    def _check_bounds(self) -> None:
+    def _enforce_buffer_limits(self) -> None:
         """Close the connection if the peer makes it buffer too much: a huge TLS message, or unacknowledged packets."""
         if self.ending is not None or not self._handshaken:
             return
@@ -347,6 +353,7 @@ class Connection:
             self.keepalive.send_keepalive()
 
     def _write(self, stream_id: int, data: bytes) -> None:
+        """Queue bytes on a stream and schedule their transmission. Does nothing once the connection is closing."""
         if self.ending is not None or self.quic.ending is not None:
             return
         try:
@@ -356,17 +363,18 @@ class Connection:
         self._wake()
 
     def _wake(self) -> None:
-        self._owner.touch(self)
+        self._owner.schedule(self)
 
     # --- Shutdown.
 
     def _send_deferred_close(self) -> None:
         """Send the close that was put off until the handshake was confirmed, if there is one."""
         if self._deferred_close is not None and self.quic.ending is None:
-            self.quic.close(error_code=int(self._deferred_close[0]), reason_phrase=self._deferred_close[1])
+            code, reason = self._deferred_close
+            self.quic.close(error_code=int(code), reason_phrase=reason)
             self._wake()
 
-    def _finish(self, event: events.ConnectionTerminated) -> None:
+    def _end_from_event(self, event: events.ConnectionTerminated) -> None:
         """End the connection, translating aioquic's close event into a code and a reason."""
         code, reason, local = None, event.reason_phrase, self.quic.closing_locally
         is_quic_error = event.frame_type is not None  # only a transport-level close names a frame type
@@ -375,7 +383,9 @@ class Connection:
         if code is None and not reason:
             unknown = f"the peer closed with unknown code {event.error_code}"
             reason = describe_quic_error(event.error_code) if is_quic_error else unknown
-        self._end(CloseInfo(code, reason, local, is_quic_error and not local and event.error_code == APPLICATION_ERROR))
+        # During the handshake, QUIC replaces the peer's close code with this generic error.
+        peer_gave_up = is_quic_error and not local and event.error_code == APPLICATION_ERROR
+        self._end(CloseInfo(code, reason, local, abandoned=peer_gave_up))
 
     def _end(self, ending: CloseInfo) -> None:
         """Report that the connection has ended. Later calls do nothing."""
@@ -384,13 +394,13 @@ class Connection:
         self.ending = ending
         self.cancel_deadline()
         self.keepalive.stop()
-        self._chunks.clear()
+        self._received_by_stream.clear()
         self._control_backlog.clear()
         self._side_streams.ended(ending)
         if self.sink is not None:
             self.sink.ended(ending)
         self._owner.ended(self, ending)
 
-    def _gone(self) -> None:
+    def _release(self) -> None:
         self._driver.stop()
-        self._owner.gone(self)
+        self._owner.release(self)

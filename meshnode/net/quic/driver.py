@@ -15,7 +15,7 @@ from meshnode.util.earliest_timer import EarliestTimer
 from meshnode.util.log_events import LogEvent, log_event
 
 _TIMER_SLACK_S = 0.0005  # a loop's timer may fire that much early
-_CLOSE_ECHOES = 2**8  # stop repeating our close after this many incoming datagrams
+_CLOSE_RESEND_LIMIT = 2**8  # stop repeating our close after this many incoming datagrams
 
 logger = logging.getLogger("meshnode.net")
 
@@ -34,11 +34,11 @@ class Driver:
         self._quic = quic
         self._send = send
         self._wake = wake
-        self._broken = broken
+        self._on_fatal_error = broken
         self._loop = asyncio.get_running_loop()
-        self._timer = EarliestTimer(self._fired)
+        self._timer = EarliestTimer(self._on_timer)
         self._close_flight: list[Datagram] = []
-        self._after_close = 0
+        self._received_after_close = 0
         self._stopped = False
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
@@ -65,13 +65,13 @@ class Driver:
             flight = self._quic.datagrams_to_send(now=self._loop.time())
         except Exception:
             log_event(logger, logging.WARNING, LogEvent.TRANSPORT_FAULT, trace=True, work="transmitting")
-            self._broken("internal error in the transport")
+            self._on_fatal_error("internal error in the transport")
             return
         for size in self._send(flight) if flight else ():  # too large for the interface
             self._quic.refused(size, self._loop.time())
         if flight and self._quic.closing_locally:  # kept for a peer that misses the close
             self._close_flight = flight
-        self._arm()
+        self._set_timer()
 
     def stop(self) -> None:
         """Stop transmitting and cancel the timer."""
@@ -81,28 +81,29 @@ class Driver:
 
     def _repeat_close(self) -> None:
         """Resend the close, with exponential backoff, to a peer that keeps sending (RFC 9000 §10.2.1)."""
-        self._after_close += 1
-        if self._after_close <= _CLOSE_ECHOES and self._after_close & (self._after_close - 1) == 0:
+        self._received_after_close += 1
+        is_power_of_two = self._received_after_close.bit_count() == 1
+        if is_power_of_two and self._received_after_close <= _CLOSE_RESEND_LIMIT:
             self._send(self._close_flight)
 
-    def _arm(self) -> None:
+    def _set_timer(self) -> None:
         if (at := self._quic.get_timer()) is None:
             self._timer.cancel()
         else:
             self._timer.set(at)
 
-    def _fired(self) -> None:
+    def _on_timer(self) -> None:
         at = self._quic.get_timer()
         if at is None:
             return
         now = self._loop.time()
         if at > now + _TIMER_SLACK_S:  # the deadline has moved since the timer was set
-            self._arm()
+            self._set_timer()
             return
         try:
             self._quic.handle_timer(now=max(now, at))
         except Exception:
             log_event(logger, logging.WARNING, LogEvent.TRANSPORT_FAULT, trace=True, work="a timer")
-            self._broken("internal error in the transport")
+            self._on_fatal_error("internal error in the transport")
             return
         self._wake()

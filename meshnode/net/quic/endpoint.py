@@ -5,8 +5,8 @@ datagram with an unknown id creates a connection only if it passes `HandshakeAdm
 TLS handshake, `Authenticator` decides whether the connection becomes a link. No stream data reaches the node before
 then.
 
-Work is done in turns. A datagram, a timer or a write only marks its connection as touched. Each touched connection is
-then *settled*, which processes its events and transmits: right after a batch of datagrams, or otherwise in the event
+Work is done in turns. A datagram, a timer or a write only schedules its connection. Each scheduled connection then
+handles its events and transmits: right after a batch of datagrams, or otherwise in the event
 loop's next iteration. A burst of input thus causes one transmission, and a write from a link's callback never re-enters
 event processing.
 """
@@ -76,7 +76,7 @@ class Endpoint:
         self._loop = asyncio.get_running_loop()
         self._by_id: dict[bytes, Connection] = {}
         self._connections: dict[Connection, None] = {}
-        self._touched: dict[Connection, None] = {}
+        self._scheduled: dict[Connection, None] = {}
         self._turn_due: asyncio.Handle | None = None
         self._in_turn = False
         self._socket: DatagramSocket
@@ -189,18 +189,18 @@ class Endpoint:
         self.counts.bytes_sent += sum(len(data) for data, _ in flight)
         return self._socket.send_all(flight)
 
-    def touch(self, connection: Connection) -> None:
-        """Have a connection settled in the next turn, however often it is touched until then."""
-        self._touched[connection] = None
+    def schedule(self, connection: Connection) -> None:
+        """Have a connection processed once in the next turn, however often it is scheduled until then."""
+        self._scheduled[connection] = None
         if self._turn_due is None and not self._in_turn:
-            self._turn_due = self._loop.call_soon(self._turn)
+            self._turn_due = self._loop.call_soon(self._run_turn)
 
-    def learn(self, connection: Connection, connection_id: bytes) -> None:
+    def add_connection_id(self, connection: Connection, connection_id: bytes) -> None:
         """Route datagrams with this id to the connection."""
         connection.connection_ids.add(connection_id)
         self._by_id[connection_id] = connection
 
-    def forget(self, connection: Connection, connection_id: bytes) -> None:
+    def remove_connection_id(self, connection: Connection, connection_id: bytes) -> None:
         connection.connection_ids.discard(connection_id)
         self._by_id.pop(connection_id, None)
 
@@ -208,9 +208,9 @@ class Endpoint:
         try:
             peer = authenticate_untrusted(certificates, self.identity.mesh_id)
         except TransportError as error:
-            self.authenticator.unproven(connection, error)
+            self.authenticator.on_authentication_failed(connection, error)
         else:
-            self.authenticator.proven(connection, peer, alpn, self.identity.spki)
+            self.authenticator.on_authenticated(connection, peer, alpn, self.identity.spki)
 
     def confirmed(self, connection: Connection) -> None:
         """Report that the peer has accepted a connection that this node dialed."""
@@ -219,12 +219,12 @@ class Endpoint:
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
         self.authenticator.ended(connection, ending)
 
-    def gone(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         """Stop routing datagrams to a connection that has finished closing."""
         for connection_id in list(connection.connection_ids):
-            self.forget(connection, connection_id)
+            self.remove_connection_id(connection, connection_id)
         self._connections.pop(connection, None)
-        self._touched.pop(connection, None)
+        self._scheduled.pop(connection, None)
 
     # --- Datagrams.
 
@@ -235,23 +235,23 @@ class Endpoint:
             connection = self._connection_for_untrusted(data, address)
             if connection is not None:
                 connection.receive_untrusted(data, address)
-                self._touched[connection] = None
-        self._settle()
+                self._scheduled[connection] = None
+        self._process_scheduled()
 
-    def _settle(self) -> None:
+    def _process_scheduled(self) -> None:
         """Process and transmit for each connection that had activity in this wake-up."""
         self._in_turn = True
         try:
-            while self._touched:
-                connection, _ = self._touched.popitem()
+            while self._scheduled:
+                connection, _ = self._scheduled.popitem()
                 if connection in self._connections:
-                    self._settle_one(connection)
+                    self._process(connection)
         finally:
             self._in_turn = False
 
-    def _settle_one(self, connection: Connection) -> None:
+    def _process(self, connection: Connection) -> None:
         try:
-            connection.settle()
+            connection.process()
         except Exception:  # a bug must close only this connection, never the listener
             log_event(
                 logger,
@@ -262,15 +262,15 @@ class Endpoint:
             )
             connection.abandon("internal error")
 
-    def _turn(self) -> None:
+    def _run_turn(self) -> None:
         self._turn_due = None
-        self._settle()
+        self._process_scheduled()
 
     def _connection_for_untrusted(self, data: bytes, address: Address) -> Connection | None:
         """Return the connection that a datagram belongs to, creating one for an admitted handshake. None drops it."""
         if not data:
             return None
-        if not data[0] & _LONG_HEADER:
+        if not data[0] & _LONG_HEADER:  # only established connections use the short header
             return self._by_id.get(data[1 : 1 + CONNECTION_ID_BYTES])
         try:
             header = pull_quic_header(Buffer(data=data), host_cid_length=CONNECTION_ID_BYTES)
@@ -290,10 +290,10 @@ class Endpoint:
             original_destination_connection_id=entry.original_destination,
             retry_source_connection_id=entry.retry_source,
         )
-        connection = self._adopt(quic, address, opened_by_us=False)
+        connection = self._add_connection(quic, address, opened_by_us=False)
         connection.address_proven = entry.retry_source is not None
-        self.learn(connection, header.destination_cid)
-        self.authenticator.expect(connection)
+        self.add_connection_id(connection, header.destination_cid)
+        self.authenticator.track_incoming(connection)
         return connection
 
     async def _dial_one(
@@ -304,16 +304,17 @@ class Endpoint:
         seconds: float,
         on_proven: Callable[[], None],
     ) -> Link:
+        """Connect to one resolved address, and return the link once both sides have accepted each other."""
         if self._closed:
             raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
         quic = MutualConnection(
             configuration=self._configuration([alpn], is_client=True), datagram_sizes=self._datagram_sizes(address)
         )
-        connection = self._adopt(quic, address, opened_by_us=True)
-        opened = self.authenticator.expect_site(connection, expect_site, on_proven)
-        self._socket.send_errors.pop(address, None)
+        connection = self._add_connection(quic, address, opened_by_us=True)
+        opened = self.authenticator.track_dial(connection, expect_site, on_proven)
+        self._socket.send_errors.pop(address, None)  # a timeout must not cite an earlier attempt's error
         quic.connect(address, now=self._loop.time())
-        self.touch(connection)
+        self.schedule(connection)
         try:
             async with asyncio.timeout(seconds):
                 return await opened
@@ -339,8 +340,8 @@ class Endpoint:
             window=self._config.window_bytes,
         )
 
-    def _adopt(self, quic: MutualConnection, address: Address, *, opened_by_us: bool) -> Connection:
+    def _add_connection(self, quic: MutualConnection, address: Address, *, opened_by_us: bool) -> Connection:
         connection = Connection(quic, self, self._config, address, opened_by_us=opened_by_us)
         self._connections[connection] = None
-        self.learn(connection, quic.host_cid)
+        self.add_connection_id(connection, quic.host_cid)
         return connection

@@ -36,10 +36,12 @@ async def first_link(
 
     try:
         while waiting or running:
-            starts = waiting and proven.isdisjoint(running.values())  # avoid duplicate links to an authenticated peer
-            if starts:
-                start(waiting.pop(0), seconds - stagger_s * (len(addresses) - len(waiting) - 1))
-            limit = stagger_s if waiting and starts else None
+            # Once an attempt has authenticated the peer, another would only create a duplicate link.
+            may_start = waiting and proven.isdisjoint(running.values())
+            if may_start:
+                started = len(addresses) - len(waiting)
+                start(waiting.pop(0), seconds - stagger_s * started)
+            limit = stagger_s if waiting and may_start else None
             done, _ = await asyncio.wait(running, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 del running[task]

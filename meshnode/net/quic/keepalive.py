@@ -78,6 +78,7 @@ class Keepalive:
             self._waiting.pop(number, None)
 
     def _on_timer(self) -> None:
+        """Send a keep-alive if nothing has arrived for a whole interval, and set the next timer."""
         wait = self._interval_s - (self._loop.time() - self._received_at)
         if wait <= 0:
             self.send_keepalive()

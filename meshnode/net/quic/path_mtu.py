@@ -33,12 +33,12 @@ class PathSize:
     def __init__(self, sizes: Iterable[int]) -> None:
         self.size = DATAGRAM_BYTES  # current maximum datagram size
         self._sizes = sorted(size for size in set(sizes) if size > DATAGRAM_BYTES)
-        self._due = -inf  # earliest time for the next probe
+        self._next_probe_at = -inf  # earliest time for the next probe
         self._probe: Probe | None = None  # in flight
         self._deadline = inf  # when that counts as lost
         self._number = 0
-        self._tries = 0  # lost probes of this size
-        self._losses = 0  # consecutive
+        self._lost_probes = 0  # lost probes of this size
+        self._large_losses = 0  # consecutive
         self._smallest_lost: float = inf  # among them
 
     # --- scheduling
@@ -47,15 +47,15 @@ class PathSize:
         """Return the probe to send now, if any. It counts as lost after `timeout_s`."""
         if self._probe is not None and now >= self._deadline:
             self.probe_lost(self._probe)
-        if self._tries >= TRIES:
+        if self._lost_probes >= TRIES:
             self._end_search(now)
-        if self._losses >= LOSSES:
+        if self._large_losses >= LOSSES:  # the size in use no longer gets through
             self._fall_back(now + AGAIN_S)
-        if self._probe is not None or now < self._due:
+        if self._probe is not None or now < self._next_probe_at:
             return None
         size = next((size for size in self._sizes if size > self.size), None)
         if size is None:
-            self._due = now + RAISE_S
+            self._next_probe_at = now + RAISE_S
             return None
         self._number += 1
         self._probe, self._deadline = Probe(self._number, size), now + timeout_s
@@ -65,7 +65,7 @@ class PathSize:
         """Return when `probe` must next be called, or None if probing is disabled."""
         if not self._sizes:
             return None
-        return self._due if self._probe is None else self._deadline
+        return self._next_probe_at if self._probe is None else self._deadline
 
     def moved(self, now: float) -> None:
         """Restart the search on a new path."""
@@ -76,14 +76,14 @@ class PathSize:
     def probe_arrived(self, probe: Probe) -> None:
         """Adopt an acknowledged probe's size, unless the probe timed out or belongs to an earlier path."""
         if probe == self._probe:
-            self.size, self._probe, self._tries = probe.size, None, 0
+            self.size, self._probe, self._lost_probes = probe.size, None, 0
             self._forget_losses()
 
     def probe_lost(self, probe: Probe) -> None:
         """Count a lost probe. This is not a congestion signal (RFC 8899 §3)."""
         if probe == self._probe:
             self._probe = None
-            self._tries += 1
+            self._lost_probes += 1
 
     def arrived(self, size: int) -> None:
         """Record an acknowledged datagram. One as large as the lost ones rules out a black hole."""
@@ -93,7 +93,7 @@ class PathSize:
     def lost(self, smallest: int) -> None:
         """Record a group of lost datagrams. It suggests a black hole only if all were over 1,200 bytes."""
         if smallest > DATAGRAM_BYTES:
-            self._losses += 1
+            self._large_losses += 1
             self._smallest_lost = min(smallest, self._smallest_lost)
 
     def refused(self, size: int, now: float) -> None:
@@ -106,12 +106,13 @@ class PathSize:
 
     def _end_search(self, now: float) -> None:
         """Pause the search. Sizes ascend, so no larger one can succeed."""
-        self._tries, self._due = 0, now + RAISE_S
+        self._lost_probes, self._next_probe_at = 0, now + RAISE_S
 
     def _fall_back(self, again: float) -> None:
-        self.size, self._due = DATAGRAM_BYTES, again
-        self._probe, self._deadline, self._tries = None, inf, 0
+        """Return to the size that every path carries, and restart the search at the time `again`."""
+        self.size, self._next_probe_at = DATAGRAM_BYTES, again
+        self._probe, self._deadline, self._lost_probes = None, inf, 0
         self._forget_losses()
 
     def _forget_losses(self) -> None:
-        self._losses, self._smallest_lost = 0, inf
+        self._large_losses, self._smallest_lost = 0, inf

@@ -41,6 +41,7 @@ class QuicSideStream:
         self._closed = False
 
     async def read(self, most: int) -> bytes:
+        """Return up to `most` bytes, or `b""` at the end, and advance the peer's send window past them."""
         while not self._unread:
             if self._read_error is not None:
                 raise self._read_error
@@ -58,6 +59,7 @@ class QuicSideStream:
         return data
 
     async def write(self, data: bytes) -> None:
+        """Wait until `refill`, which runs whenever acks arrive, has moved all of `data` into the send buffer."""
         self._unsent = memoryview(data)
         try:
             self._wake()
@@ -127,6 +129,7 @@ class QuicSideStream:
                 self._changed.ring()
 
     def ended(self, ending: CloseInfo) -> None:
+        """Fail pending and later calls, because the connection has ended. Data that is complete stays readable."""
         self._write_error = self._write_error or closed_error(ending)
         if not self._at_eof:
             self._read_error = self._read_error or closed_error(ending)
@@ -172,7 +175,7 @@ class SideStreams:
             stream.refill()
             if stream.finished:
                 del self._streams[stream_id]
-                if stream_id & 1 != self._own_parity:
+                if stream_id & 1 != self._own_parity:  # the peer opened it
                     self._quic.stream_slots.release()
 
     def ended(self, ending: CloseInfo) -> None:

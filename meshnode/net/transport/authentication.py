@@ -1,6 +1,6 @@
 """Authenticate and admit peers after a transport's handshake, turning connections into links (profile §7.2).
 
-The transport proves which site is at the other end (`proven`). This module decides what that site may do:
+The transport proves which site is at the other end (`on_authenticated`). This module decides what it may do:
 
 ==========================  ===========================================================================
 peer                        result
@@ -14,7 +14,7 @@ not the dialed site         closed
 this node's own site        closed, and reported as a twin if it is another process
 ==========================  ===========================================================================
 
-An outgoing connection waits in `_proven` until the peer has accepted this node too, so that a dial returns a link only
+An outgoing connection waits until the peer has accepted this node too, so that a dial returns a link only
 if both sides completed the handshake.
 
 Unadmitted connections (handshaking, awaiting an introduction, or pairing) are limited separately from live links. At
@@ -52,7 +52,7 @@ class _Dial(msgspec.Struct, frozen=True):
     on_proven: Callable[[], None] | None
 
 
-class _Proven(msgspec.Struct, frozen=True):
+class _Authenticated(msgspec.Struct, frozen=True):
     peer: AuthenticatedPeer
     alpn: str
     admission: Admission
@@ -82,7 +82,7 @@ class Authenticator:
         self._on_link = on_link
         self._unadmitted: dict[Connection, None] = {}
         self._dials: dict[Connection, _Dial] = {}
-        self._proven: dict[Connection, _Proven] = {}
+        self._awaiting_confirmation: dict[Connection, _Authenticated] = {}
         self._links: dict[Connection, Link] = {}
         self.links = LinkRegistry(own_site, config, self._notices, self._hand_over)
 
@@ -100,19 +100,20 @@ class Authenticator:
         return len(self._unadmitted) >= most and self._counts_by_host()[source] >= most
 
     def _counts_by_host(self) -> Counter[str]:
+        """Count the unadmitted connections of each address that is known not to be spoofed."""
         return Counter(pending.source for pending in self._unadmitted if pending.address_proven)
 
     def stop(self) -> None:
         """Stop activating links."""
         self.links.stop()
 
-    def expect(self, connection: Connection) -> None:
+    def track_incoming(self, connection: Connection) -> None:
         """Track an incoming handshake, dropping another one if the limit is reached."""
         if len(self._unadmitted) >= self.config.handshakes:
             self._notices.post("handshakes", "", f"more than {self.config.handshakes} concurrent handshakes")
             by_host = self._counts_by_host()
             oldest = max(self._unadmitted, key=lambda pending: by_host[pending.source])
-            if oldest.usable:
+            if oldest.usable:  # authenticated, so it is given a reason
                 oldest.close(CloseCode.LIMIT, "too many connections from non-members")
                 del self._unadmitted[oldest]
             else:
@@ -120,7 +121,7 @@ class Authenticator:
         self._unadmitted[connection] = None
         connection.abandon_after(self.config.handshake_s, "the handshake took too long")
 
-    def expect_site(
+    def track_dial(
         self, connection: Connection, site: bytes | None, on_proven: Callable[[], None] | None
     ) -> asyncio.Future[Link]:
         """Track a dial to `site` and return its future link. `on_proven` is called once the peer is authenticated."""
@@ -128,11 +129,11 @@ class Authenticator:
         self._dials[connection] = _Dial(site, opened, on_proven)
         return opened
 
-    def unproven(self, connection: Connection, error: TransportError) -> None:
+    def on_authentication_failed(self, connection: Connection, error: TransportError) -> None:
         """Refuse a peer whose transport binding is missing or invalid."""
         self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
 
-    def proven(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:
+    def on_authenticated(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:
         """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
         dial = self._dials.get(connection)
         if dial is not None and dial.expect_site not in (None, peer.site):
@@ -146,13 +147,13 @@ class Authenticator:
             elif admission is Admission.REFUSED:
                 self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "refused")
             elif connection.opened_by_us:
-                self._proven[connection] = _Proven(peer, alpn, admission, own_spki)
+                self._awaiting_confirmation[connection] = _Authenticated(peer, alpn, admission, own_spki)
             else:
-                self._accept(connection, _Proven(peer, alpn, admission, own_spki))
+                self._accept(connection, _Authenticated(peer, alpn, admission, own_spki))
 
     def confirmed(self, connection: Connection) -> None:
         """Create the link for an outgoing connection that the peer has accepted."""
-        proven = self._proven.pop(connection, None)
+        proven = self._awaiting_confirmation.pop(connection, None)
         if proven is not None:
             self._accept(connection, proven)
 
@@ -171,9 +172,9 @@ class Authenticator:
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
         """Forget a closed connection and fail its pending dial, if any."""
-        pending = connection in self._unadmitted
+        was_unadmitted = connection in self._unadmitted
         self._unadmitted.pop(connection, None)
-        self._proven.pop(connection, None)
+        self._awaiting_confirmation.pop(connection, None)
         link = self._links.pop(connection, None)
         dial = self._dials.pop(connection, None)
         if dial is not None and not dial.opened.done():
@@ -186,15 +187,15 @@ class Authenticator:
                     reason=ending.reason,
                 )
             )
-        if link is None:
-            self.counts.handshake(outcome_of(ending.code), opened_by_us=connection.opened_by_us)
         if link is not None:
             if not link.admitted and ending.local and ending.code is CloseCode.NOT_A_MEMBER:
                 self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is not a member")
             self.links.ended(link)
-        elif pending and ending.code is None and not ending.abandoned and connection.answered:
-            where = connection.host
-            self._notices.post("handshake-failed", where, f"{where}: {ending.reason}")
+            return
+        self.counts.handshake(outcome_of(ending.code), opened_by_us=connection.opened_by_us)
+        # Refusals, which have a code, post their own notice. Stray packets and dialers that gave up need none.
+        if was_unadmitted and ending.code is None and not ending.abandoned and connection.answered:
+            self._notices.post("handshake-failed", connection.host, f"{connection.host}: {ending.reason}")
 
     def _classify(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
         """Classify a site. A joiner has no keyring, so it relies on the invite and pairing handshake (profile §10)."""
@@ -206,7 +207,7 @@ class Authenticator:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"admitting {short_text(site)}")
             return Admission.REFUSED
 
-    def _accept(self, connection: Connection, proven: _Proven) -> None:
+    def _accept(self, connection: Connection, proven: _Authenticated) -> None:
         """Create a connection's link. A non-member's closes at a deadline unless it is admitted first."""
         link = Link(
             connection,
@@ -214,7 +215,7 @@ class Authenticator:
             own_spki=proven.own_spki,
             alpn=proven.alpn,
             admitted=proven.alpn not in PAIRING_ALPNS and proven.admission is Admission.MEMBER,
-            on_admitted=self._admitted,
+            on_admitted=self._register_member_link,
             on_boot=self.links.boot_known,
         )
         self._links[connection] = link
@@ -224,7 +225,7 @@ class Authenticator:
         if dial is not None and dial.on_proven is not None:
             dial.on_proven()
         if link.admitted:
-            self._admitted(link)
+            self._register_member_link(link)
         elif link.alpn in PAIRING_ALPNS:
             connection.close_after(self.config.pairing_s, CloseCode.NOT_AUTHENTICATED, "pairing timed out")
             self._hand_over(link)
@@ -240,7 +241,8 @@ class Authenticator:
             )
             self._hand_over(link)
 
-    def _admitted(self, link: Link) -> None:
+    def _register_member_link(self, link: Link) -> None:
+        """Lift the time limit for non-members from a link, and let it become the site's live one."""
         link.connection.cancel_deadline()
         self._unadmitted.pop(link.connection, None)
         self.links.enter(link)

@@ -1,6 +1,9 @@
-"""How connections and side streams end (profile §7.4)."""
+"""How connections and side streams end, and the timeout that ends a connection (profile §7.4)."""
 
 from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
 
 import msgspec
 
@@ -48,3 +51,21 @@ def close_code_of(number: int) -> CloseCode | None:
 def closed_error(ending: CloseInfo) -> TransportError:
     """Return the error for an operation on a connection that has ended."""
     return TransportError(f"connection closed: {ending.reason}", ending.code)
+
+
+class Deadline:
+    """Runs one action later. Setting another replaces it."""
+
+    def __init__(self) -> None:
+        self._timer: asyncio.TimerHandle | None = None
+
+    def set(self, seconds: float, action: Callable[[], None]) -> None:
+        """Run `action` after `seconds`."""
+        self.cancel()
+        self._timer = asyncio.get_running_loop().call_later(seconds, action)
+
+    def cancel(self) -> None:
+        """Cancel the pending action, if any."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

@@ -67,7 +67,7 @@ class Link:
         self._on_admitted = on_admitted
         self._on_boot = on_boot
         self._boot: bytes | None = None
-        self._early_bytes = 0
+        self._bytes_before_admission = 0
         # control and event bytes, buffered until the node has set its callbacks; then None
         self._before_handover: tuple[bytearray, bytearray] | None = (bytearray(), bytearray())
         self._paused = False
@@ -75,7 +75,7 @@ class Link:
         self._streams_allowed = False
         self._streams: deque[SideStream] = deque()  # not yet accepted; the transport limits their number
         self._streams_changed = ChangeNotifier()
-        self._waiting: dict[asyncio.Future[None], int] = {}  # the callers of `drained`, with their thresholds
+        self._drain_waiters: dict[asyncio.Future[None], int] = {}  # the callers of `drained`, with their thresholds
 
     def __repr__(self) -> str:
         direction = "to" if self.opened_by_us else "from"
@@ -126,9 +126,12 @@ class Link:
     @property
     def reported_boot(self) -> bytes | None:
         """The peer's boot id, even if its hello is still buffered awaiting handover."""
-        return self._boot or (
-            boot_in_untrusted(bytes(self._before_handover[0])) if self._before_handover is not None else None
-        )
+        if self._boot:
+            return self._boot
+        if self._before_handover is None:
+            return None
+        control, _events = self._before_handover
+        return boot_in_untrusted(bytes(control))
 
     # --- Called by the node.
 
@@ -150,11 +153,11 @@ class Link:
             if self.ending is not None:
                 raise closed_error(self.ending)
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting[waiter] = below
+            self._drain_waiters[waiter] = below
             try:
                 await waiter
             finally:
-                self._waiting.pop(waiter, None)
+                self._drain_waiters.pop(waiter, None)
 
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer answers a ping within `seconds`."""
@@ -248,9 +251,9 @@ class Link:
             return
         self.bytes_received += len(control) + len(events)
         if control:
-            self._call(self.on_control, control)
+            self._deliver(self.on_control, control)
         if events:
-            self._call(self.on_events, events)
+            self._deliver(self.on_events, events)
         if self._paused:
             self._paused_bytes += len(control) + len(events)
         else:
@@ -258,9 +261,9 @@ class Link:
 
     def progressed(self) -> None:
         """Wake the `drained` callers whose threshold is reached."""
-        if self._waiting:
+        if self._drain_waiters:
             buffered = self.buffered
-            for waiter, below in self._waiting.items():
+            for waiter, below in self._drain_waiters.items():
                 if buffered <= below and not waiter.done():
                     waiter.set_result(None)
 
@@ -277,7 +280,7 @@ class Link:
             return
         self.ending = ending
         self._streams_changed.ring()
-        for waiter in self._waiting:
+        for waiter in self._drain_waiters:
             if not waiter.done():
                 waiter.set_result(None)
         if self._before_handover is None:
@@ -295,13 +298,14 @@ class Link:
             return not events
         if self.admitted:
             return True
-        self._early_bytes += len(control)
-        if events or self._early_bytes > _UNADMITTED_BYTES:
+        self._bytes_before_admission += len(control)
+        if events or self._bytes_before_admission > _UNADMITTED_BYTES:
             self.close(CloseCode.NOT_A_MEMBER, "a non-member may send only an introduction")
             return False
         return True
 
-    def _call(self, callback: Callable[[bytes], None], data: bytes) -> None:
+    def _deliver(self, callback: Callable[[bytes], None], data: bytes) -> None:
+        """Pass received bytes to one of the node's callbacks, and close the link if it raises."""
         if self.connection.closing:
             return
         try:

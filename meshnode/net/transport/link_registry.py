@@ -26,6 +26,7 @@ from meshnode.net.transport.topology import excess_links, link_to_evict
 from meshnode.util.notifier import ChangeNotifier
 
 _REPLACED = "replaced by another connection to the same device"
+_TWIN = "another process uses this device's identity"
 _MIN_PING_S = 0.25  # minimum PING timeout, since acks may be queued locally after this process stalled
 
 
@@ -66,7 +67,7 @@ class LinkRegistry:
         self._live: dict[bytes, Link] = {}
         self._standby: dict[bytes, list[Link]] = {}
         self._replaced: dict[bytes, Connection] = {}
-        self._boots: dict[Link, asyncio.Event] = {}
+        self._boot_waiters: dict[Link, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._stopped = False
 
@@ -109,11 +110,11 @@ class LinkRegistry:
             self._replace(older, link)
             return
         self._standby.setdefault(link.site, []).append(link)
-        self._spawn(self._decide(older, link, keep))
+        self._spawn(self._resolve_duplicate(older, link, keep))
 
     def boot_known(self, link: Link) -> None:
         """Wake the duplicate-identity check that is waiting for this peer's boot id."""
-        event = self._boots.get(link)
+        event = self._boot_waiters.get(link)
         if event is not None:
             event.set()
 
@@ -124,9 +125,9 @@ class LinkRegistry:
             waiting.remove(link)
         if self._live.get(link.site) is link:
             del self._live[link.site]
-            self._enter_again(link.site)
+            self._reconsider_standby(link.site)
 
-    def _enter_again(self, site: bytes) -> None:
+    def _reconsider_standby(self, site: bytes) -> None:
         """Reconsider a site's standby links after its live link changed."""
         for waiting in self._standby.pop(site, []):
             if not self._stopped and not waiting.closed:
@@ -141,45 +142,47 @@ class LinkRegistry:
 
     def _make_room(self, link: Link) -> bool:
         """Return whether the link fits the limit, evicting another if needed. If not, close it."""
-        most = self._limit
-        evicted = link_to_evict(self._own_site, self._live, link.site, most)
+        evicted = link_to_evict(self._own_site, self._live, link.site, self._limit)
         if evicted is None:
             return True
-        if not self._config.yields or evicted == link.site:
-            if not self._config.yields:
-                self._notices.post("too-many-peers", link.site, f"connection refused: the limit of {most} is reached")
-            link.close(CloseCode.LIMIT, TOO_MANY_PEERS)
-            return False
-        self._evict(evicted, "the connection slot is needed for a member with a closer site id")
-        return True
+        may_evict = self._config.yields  # then a full node is normal, and needs no notice
+        if may_evict and evicted != link.site:
+            self._evict(evicted, "the connection slot is needed for a member with a closer site id")
+            return True
+        if not may_evict:
+            self._notices.post(
+                "too-many-peers", link.site, f"connection refused: the limit of {self._limit} is reached"
+            )
+        link.close(CloseCode.LIMIT, TOO_MANY_PEERS)
+        return False
 
     def _evict(self, site: bytes, why: str) -> None:
         farther = self._live.pop(site)
         farther.live = False
         farther.close(CloseCode.LIMIT, why)
 
-    async def _decide(self, older: Link, newer: Link, keep: Keep) -> None:
+    async def _resolve_duplicate(self, older: Link, newer: Link, keep: Keep) -> None:
         """Resolve a duplicate. `keep` applies only if the older link is alive and is not a twin's (profile §7.5)."""
         loop, ping_s = asyncio.get_running_loop(), self._config.duplicate_ping_s
-        due = loop.time() + ping_s
-        same_process = older.instance == newer.instance
-        if keep is Keep.NEWER_IF_ALIVE and same_process:
-            alive = await newer.ping(ping_s)
-            self._settle(newer if alive else older, older if alive else newer)
-            return
-        if not await older.ping(max(min(_MIN_PING_S, ping_s), ping_s - older.unanswered_s)):
-            self._settle(newer, older)
-            return
-        if keep is not Keep.OLDER_IF_ALIVE or not same_process:
-            await asyncio.sleep(due - loop.time())  # allow time for the acceptor's choice, or for both boot ids
-        if not same_process and await self._are_twins(older, newer):
-            return
-        if keep is Keep.OLDER_IF_ALIVE:
-            self._settle(older, newer)
+        deadline = loop.time() + ping_s
+        may_be_twins = older.instance != newer.instance  # they lead to different processes
+        older_timeout_s = max(min(_MIN_PING_S, ping_s), ping_s - older.unanswered_s)
+        if keep is Keep.NEWER_IF_ALIVE and not may_be_twins:
+            keep_newer = await newer.ping(ping_s)
+        elif not await older.ping(older_timeout_s):
+            keep_newer = True
         else:
-            self._settle(newer, older)
+            keep_newer = keep is not Keep.OLDER_IF_ALIVE
+            if keep_newer or may_be_twins:
+                await asyncio.sleep(deadline - loop.time())  # time for the acceptor's choice, or for both boot ids
+            if may_be_twins and await self._close_if_twins(older, newer):
+                return
+        if keep_newer:
+            self._keep_one(kept=newer, ended=older)
+        else:
+            self._keep_one(kept=older, ended=newer)
 
-    async def _are_twins(self, one: Link, other: Link) -> bool:
+    async def _close_if_twins(self, one: Link, other: Link) -> bool:
         """Close both links and return True if their boot ids differ and both answer (profile §8.8)."""
         boots = {one.reported_boot, other.reported_boot}
         if None in boots or len(boots) == 1:
@@ -189,10 +192,10 @@ class LinkRegistry:
             return False
         self._notices.post("twin", one.site, "two running processes use this site's identity")
         for link in (one, other):
-            link.close(CloseCode.TWIN, "another process uses this device's identity")
+            link.close(CloseCode.TWIN, _TWIN)
         return True
 
-    def _settle(self, kept: Link, ended: Link) -> None:
+    def _keep_one(self, kept: Link, ended: Link) -> None:
         """Keep one of two links, unless either has since closed or been replaced."""
         live, waiting = self._live.get(kept.site), self._standby.get(kept.site, [])
         if live is ended and kept in waiting:
@@ -212,33 +215,31 @@ class LinkRegistry:
         older.live = False
         connection.sink = None
         older.ended(CloseInfo(CloseCode.DUPLICATE, _REPLACED, local=True))
-        if older.boot is None:
+        if older.boot is None:  # without a boot id to compare, there is no twin check
             connection.close(CloseCode.DUPLICATE, _REPLACED)
         else:
             self._replaced[older.site] = connection
             self._spawn(self._look_for_twin(connection, older.boot, newer))
         self._make_live(newer)
-        self._enter_again(newer.site)
+        self._reconsider_standby(newer.site)
 
     async def _look_for_twin(self, connection: Connection, boot: bytes, newer: Link) -> None:
         """Report a twin if the boot ids differ and the old connection still answers after 2 s (profile §8.8)."""
-        known = self._boots[newer] = asyncio.Event()
+        known = self._boot_waiters[newer] = asyncio.Event()
         loop = asyncio.get_running_loop()
         due = loop.time() + self._config.duplicate_ping_s
         code = CloseCode.DUPLICATE
         try:
             await ChangeNotifier.wait(known, due - loop.time())
         finally:
-            self._boots.pop(newer, None)
+            self._boot_waiters.pop(newer, None)
         if newer.boot is not None and newer.boot != boot:
             await asyncio.sleep(due - loop.time())
             if await connection.ping(self._config.duplicate_ping_s):
                 code = CloseCode.TWIN
                 self._notices.post("twin", newer.site, "two running processes use this site's identity")
-                newer.close(code, "another process uses this device's identity")
-        connection.close(
-            code, _REPLACED if code is CloseCode.DUPLICATE else "another process uses this device's identity"
-        )
+                newer.close(code, _TWIN)
+        connection.close(code, _REPLACED if code is CloseCode.DUPLICATE else _TWIN)
         if self._replaced.get(newer.site) is connection:
             del self._replaced[newer.site]
 

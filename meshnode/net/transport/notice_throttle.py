@@ -16,7 +16,7 @@ _OTHERS = "others"
 logger = logging.getLogger("meshnode.net")
 
 
-class _Seen(msgspec.Struct):
+class _LastPost(msgspec.Struct):
     last: float
     suppressed: int = 0
 
@@ -28,28 +28,28 @@ class NoticeThrottle:
         self._on_notice = on_notice
         self._now = now
         self._interval_s = interval_s
-        self._seen: dict[tuple[str, bytes | str], _Seen] = {}
+        self._last_posts: dict[tuple[str, bytes | str], _LastPost] = {}
 
     def post(self, kind: str, subject: bytes | str, text: str) -> None:
         """Post a notice. `subject` is the site if it is authenticated, otherwise the source host."""
         now = self._now()
         key: tuple[str, bytes | str] = (kind, subject)
-        seen = self._seen.get(key)
-        if seen is None and len(self._seen) >= NOTICE_SUBJECTS:
-            self._forget(now)
-            if len(self._seen) >= NOTICE_SUBJECTS:
-                key = (kind, _OTHERS)
-                seen = self._seen.get(key)
-        if seen is not None and now - seen.last < self._interval_s:
-            seen.suppressed += 1
+        previous = self._last_posts.get(key)
+        if previous is None and len(self._last_posts) >= NOTICE_SUBJECTS:
+            self._drop_expired(now)
+            if len(self._last_posts) >= NOTICE_SUBJECTS:
+                key = (kind, _OTHERS)  # further subjects share one entry, which bounds the memory
+                previous = self._last_posts.get(key)
+        if previous is not None and now - previous.last < self._interval_s:
+            previous.suppressed += 1
             return
-        repeats = f" (and {seen.suppressed} more like it)" if seen is not None and seen.suppressed else ""
-        self._seen[key] = _Seen(now)
+        repeats = f" (and {previous.suppressed} more like it)" if previous is not None and previous.suppressed else ""
+        self._last_posts[key] = _LastPost(now)
         try:
             self._on_notice(kind, subject if isinstance(subject, bytes) else None, text + repeats)
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"posting the notice {kind}")
 
-    def _forget(self, now: float) -> None:
-        for key in [key for key, seen in self._seen.items() if now - seen.last >= self._interval_s]:
-            del self._seen[key]
+    def _drop_expired(self, now: float) -> None:
+        for key in [key for key, previous in self._last_posts.items() if now - previous.last >= self._interval_s]:
+            del self._last_posts[key]

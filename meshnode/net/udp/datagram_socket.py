@@ -109,7 +109,7 @@ class DatagramSocket:
         """Start reading."""
         with contextlib.suppress(OSError, AttributeError):
             if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
-                self._sources = SourceAddresses(self._sock)
+                self._sources = SourceAddresses(self._sock)  # to reply from the dialed address, where supported
         self._segmentation.listen(self._sock)
         self._stop_reading = readiness.watch(self._sock, self._drain)
 
@@ -188,8 +188,13 @@ class DatagramSocket:
         self._sock.close()
 
     def _drain(self) -> None:
+        """Read the waiting datagrams, up to a limit, and pass them on as one batch."""
         batch: list[Datagram] = []
-        read = self._read_untrusted if self._sources is not None or self._segmentation.receives else self._read_one
+        read = (
+            self._read_with_ancillary_untrusted
+            if self._sources is not None or self._segmentation.receives
+            else self._read_plain
+        )
         for _ in range(DRAIN_DATAGRAMS):
             try:
                 read(batch)
@@ -202,10 +207,11 @@ class DatagramSocket:
         if batch and not self._closed:
             self._on_datagrams(batch)
 
-    def _read_one(self, batch: list[Datagram]) -> None:
+    def _read_plain(self, batch: list[Datagram]) -> None:
         batch.append(self._sock.recvfrom(_DATAGRAM_BYTES))
 
-    def _read_untrusted(self, batch: list[Datagram]) -> None:
+    def _read_with_ancillary_untrusted(self, batch: list[Datagram]) -> None:
+        """Append the datagrams of one read, which GRO may have joined, and record their destination address."""
         if sys.platform != "win32":  # it has no recvmsg, and neither packet info nor GRO to read with it
             data, ancillary, flags, address = self._sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES)
             if self._sources is not None:

@@ -39,12 +39,13 @@ class _Watcher:
 
     def stop(self) -> None:
         self._stopped = True
-        self._interrupt.close()
+        self._interrupt.close()  # wakes the thread's `select`
         self._handled.release()
         self._thread.join()
         self._interrupted.close()
 
     def _run(self) -> None:
+        """Wait until the socket is readable, have the event loop read it, and wait for that before polling again."""
         with suppress(RuntimeError):  # the loop was closed
             while not self._stopped:
                 select.select([self._sock, self._interrupted], [], [])

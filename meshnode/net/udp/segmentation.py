@@ -31,7 +31,7 @@ class Segmentation:
     """Tracks whether GSO (`sends`) and GRO (`receives`) are enabled on a socket."""
 
     def __init__(self, sock: socket.socket) -> None:
-        self.sends = self._has_segments = _is_known(sock, _UDP_SEGMENT)
+        self.sends = self._has_segments = _supports_option(sock, _UDP_SEGMENT)
         self.receives = False
         self._failures = 0
 
@@ -59,7 +59,7 @@ class Segmentation:
         self.sends, self._failures = self._has_segments, 0
 
 
-def _is_known(sock: socket.socket, option: int) -> bool:
+def _supports_option(sock: socket.socket, option: int) -> bool:
     """Return whether the kernel supports a UDP socket option."""
     if sys.platform != "linux":
         return False
@@ -99,7 +99,7 @@ def split_datagrams_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags
     """Yield the datagrams of one read, or nothing if it was truncated and their boundaries are unknown."""
     if flags & _TRUNCATED:
         return
-    size = next((_number(value) for level, kind, value in ancillary if (level, kind) == (_SOL_UDP, _UDP_GRO)), 0)
+    size = next((_native_int(value) for level, kind, value in ancillary if (level, kind) == (_SOL_UDP, _UDP_GRO)), 0)
     if not 0 < size < len(data):
         yield data
         return
@@ -107,5 +107,5 @@ def split_datagrams_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags
         yield data[begin : begin + size]
 
 
-def _number(value: bytes) -> int:
+def _native_int(value: bytes) -> int:
     return int.from_bytes(value[:4], sys.byteorder, signed=True) if len(value) >= 4 else 0

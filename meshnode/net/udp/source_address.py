@@ -26,7 +26,7 @@ class SourceAddresses:
         """Enable packet info. Raises OSError or AttributeError if the platform lacks it."""
         self._level, self._kind = _enable_packet_info(sock)
         self._sock = sock
-        self._pins: dict[Address, bytes] = {}  # by peer, the packet info that selects our source address
+        self._packet_info: dict[Address, bytes] = {}  # by peer, the packet info that selects our source address
 
     def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
         """Record the local address on which a peer's datagram arrived."""
@@ -36,12 +36,12 @@ class SourceAddresses:
 
     def pin(self, address: Address) -> list[tuple[int, int, bytes]]:
         """Return the `sendmsg` ancillary data that selects the source address for a peer."""
-        pin = self._pins.get(address)
+        pin = self._packet_info.get(address)
         return [] if pin is None else [(self._level, self._kind, pin)]
 
     def send(self, data: bytes, address: Address) -> None:
         """Send from the remembered source address, or let the kernel choose if that address is gone."""
-        pin = self._pins.get(address)
+        pin = self._packet_info.get(address)
         if sys.platform != "win32" and pin is not None:
             try:
                 self._sock.sendmsg([data], [(self._level, self._kind, pin)], 0, address)
@@ -49,22 +49,22 @@ class SourceAddresses:
             except OSError as error:
                 if isinstance(error, BlockingIOError) or error.errno == errno.EMSGSIZE:
                     raise
-                del self._pins[address]
+                del self._packet_info[address]
         self._sock.sendto(data, address)
 
     def forget(self) -> None:
         """Forget all source addresses after the local addresses changed."""
-        self._pins.clear()
+        self._packet_info.clear()
 
     def _remember(self, address: Address, info: bytes) -> None:
         """Record the local address at which a peer reached this socket. At the limit, drop the oldest entry."""
-        pin = _pin_of(info)
-        if self._pins.get(address) == pin:
+        pin = _outgoing_packet_info(info)
+        if self._packet_info.get(address) == pin:
             return
-        self._pins.pop(address, None)
-        if len(self._pins) >= ANSWERED_ADDRESSES:
-            del self._pins[next(iter(self._pins))]
-        self._pins[address] = pin
+        self._packet_info.pop(address, None)
+        if len(self._packet_info) >= ANSWERED_ADDRESSES:
+            del self._packet_info[next(iter(self._packet_info))]
+        self._packet_info[address] = pin
 
 
 def _enable_packet_info(sock: socket.socket) -> tuple[int, int]:
@@ -78,7 +78,7 @@ def _enable_packet_info(sock: socket.socket) -> tuple[int, int]:
     raise OSError("packet info is not supported on this platform")
 
 
-def _pin_of(info: bytes) -> bytes:
+def _outgoing_packet_info(info: bytes) -> bytes:
     """Convert received packet info for sending. The interface is kept only for link-local addresses."""
     if len(info) == 20:  # struct in6_pktinfo: address, interface
         link_local = info[0] == 0xFE and info[1] & 0xC0 == 0x80

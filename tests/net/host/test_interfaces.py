@@ -11,7 +11,17 @@ import pytest
 from meshnode.errors import TransportError
 from meshnode.net.host import adapters
 from meshnode.net.host.adapters import linux_device, local_interfaces, loopback_selection, selection_at
-from meshnode.net.host.interfaces import ALLOW, DENY, UNKNOWN, Device, Interface, Rules, Selection, select, virtual
+from meshnode.net.host.interfaces import (
+    ALLOW,
+    DENY,
+    UNKNOWN,
+    Device,
+    Interface,
+    Rules,
+    Selection,
+    select,
+    virtual_reason,
+)
 
 CARD, TUNNEL = Device(card=True), Device(tunnel=True)
 
@@ -86,9 +96,13 @@ def test_an_unmatched_pattern_is_reported_with_the_available_interfaces() -> Non
     selected = select(ALL, Rules(allow=("nosuch", "eth?"), deny=("wlan9",)))
     assert used(selected) == ["eth0"]
     there = "(available: eth0, wlan0, docker0, wg0, lo)"
-    assert selected.misnamed(ALLOW) == f"no interface matches nosuch in allow_interfaces {there}"
-    assert selected.without({"eth0": "x"}).misnamed(DENY).startswith("no interface matches wlan9 in deny_interfaces")
-    assert select(ALL, Rules(allow=("eth0",))).misnamed(ALLOW) == ""
+    assert selected.describe_unmatched(ALLOW) == f"no interface matches nosuch in allow_interfaces {there}"
+    assert (
+        selected.without({"eth0": "x"})
+        .describe_unmatched(DENY)
+        .startswith("no interface matches wlan9 in deny_interfaces")
+    )
+    assert select(ALL, Rules(allow=("eth0",))).describe_unmatched(ALLOW) == ""
 
 
 def test_a_down_card_without_an_address_is_reported() -> None:
@@ -153,7 +167,7 @@ def test_bridge_equality_ignores_its_ports() -> None:
     ids=str,
 )  # fmt: skip
 def test_virtual_interface_detection(name: str, device: Device, expected: str) -> None:
-    assert virtual(name, device) == expected
+    assert virtual_reason(name, device) == expected
 
 
 # --- Linux sysfs

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from meshnode.errors import TransportError
 from meshnode.net.host import wifi_linux, wifi_macos, wifi_windows
-from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired, blocked_reasons, shown
+from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired, blocked_reasons, quote_ssid
 
 TRUSTED = frozenset({b"Home Wi-Fi", "Büro".encode()})
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=TRUSTED)
@@ -54,12 +54,12 @@ def test_each_interface_is_judged_by_its_own_network(policy: WifiPolicy, quiet: 
 )
 def test_ssids_are_compared_byte_for_byte(ssid: bytes) -> None:
     assert blocked_reasons({"a": Wifi(ssid), "b": Wifi("Büro".encode())}, CAREFUL) == {
-        "a": f"connected to {shown(ssid)}, which is not in trusted_ssids"
+        "a": f"connected to {quote_ssid(ssid)}, which is not in trusted_ssids"
     }
 
 
 def test_ssids_are_escaped_for_terminals() -> None:
-    assert shown(b'a"b\\c\x1b[2J\xff' + "é\u202e".encode()) == '"a\\"b\\\\c\\U0000001b[2J\\xffé\\U0000202e"'
+    assert quote_ssid(b'a"b\\c\x1b[2J\xff' + "é\u202e".encode()) == '"a\\"b\\\\c\\U0000001b[2J\\xffé\\U0000202e"'
 
 
 # --- Linux

@@ -70,17 +70,17 @@ def only(
 
 def test_a_member_is_verified_and_reported_once() -> None:
     book, _ = book_of(1)
-    sighting = only(book.saw(announce(1)))
+    sighting = only(book.add(announce(1)))
     assert isinstance(sighting, DiscoveredSite)
     assert sighting.verified
     assert sighting.boot
-    assert book.saw(announce(1)) == []
+    assert book.add(announce(1)) == []
     assert book.sightings() == [sighting]
 
 
 def test_an_unknown_site_is_verified_after_a_keyring_change() -> None:
     book, keyring = book_of()
-    seen = only(book.saw(announce(1)))
+    seen = only(book.add(announce(1)))
     assert isinstance(seen, DiscoveredSite)
     assert not seen.verified
     assert book.recheck() == []
@@ -92,7 +92,7 @@ def test_an_unknown_site_is_verified_after_a_keyring_change() -> None:
 
 def test_own_announcement_is_not_reported_as_a_peer() -> None:
     book, _ = book_of()
-    assert book.saw(announce(1, site=OWN)) == []
+    assert book.add(announce(1, site=OWN)) == []
 
 
 @pytest.mark.parametrize(
@@ -100,14 +100,14 @@ def test_own_announcement_is_not_reported_as_a_peer() -> None:
 )
 def test_an_invalid_attestation_is_ignored(lie: dict[str, Any]) -> None:
     book, _ = book_of(1, 2)
-    assert isinstance(only(book.saw(announce(1, **lie))), IgnoredAnnouncement)
+    assert isinstance(only(book.add(announce(1, **lie))), IgnoredAnnouncement)
     assert book.sightings() == []
 
 
 def test_a_forged_replacement_takes_the_instance_down() -> None:
     book, _ = book_of(1)
-    book.saw(announce(1))
-    ignored, gone = book.saw(announce(1, attestation=b"forged"))
+    book.add(announce(1))
+    ignored, gone = book.add(announce(1, attestation=b"forged"))
     assert isinstance(ignored, IgnoredAnnouncement)
     assert gone == SiteLost(site(1))
 
@@ -116,27 +116,27 @@ def test_a_forged_replacement_takes_the_instance_down() -> None:
 def test_the_newest_boot_counts_in_any_order(order: list[int]) -> None:
     book, _ = book_of(1)
     for issued in order:
-        book.saw(announce(1, instance=f"i{issued}", issued=issued, port=4000 + issued))
+        book.add(announce(1, instance=f"i{issued}", issued=issued, port=4000 + issued))
     assert [sighting.port for sighting in book.sightings()] == [4003]
-    moved = only(book.lost("i3"))
+    moved = only(book.remove("i3"))
     assert isinstance(moved, DiscoveredSite)
     assert moved.port == 4002
 
 
 def test_an_instance_that_comes_back_counts_even_if_its_clock_stepped_back() -> None:
     book, _ = book_of(1)
-    book.saw(announce(1, issued=9, port=4000))
-    again = only(book.saw(announce(1, issued=3, port=4001)))
+    book.add(announce(1, issued=9, port=4000))
+    again = only(book.add(announce(1, issued=3, port=4001)))
     assert isinstance(again, DiscoveredSite)
     assert again.port == 4001
 
 
 def test_copies_of_an_attestation_cannot_hide_the_true_addresses() -> None:
     book, _ = book_of(1)
-    book.saw(announce(1, instance="true", addresses=("10.0.0.1", "10.0.0.2")))
+    book.add(announce(1, instance="true", addresses=("10.0.0.1", "10.0.0.2")))
     for copy in range(20):
         spoofed = tuple(f"10.9.{copy}.{last}" for last in range(ADDRESSES_PER_SITE))
-        book.saw(announce(1, instance=f"copy{copy}", addresses=spoofed))
+        book.add(announce(1, instance=f"copy{copy}", addresses=spoofed))
     (sighting,) = book.sightings()
     assert {"10.0.0.1", "10.0.0.2"} <= set(sighting.addresses)
     assert len(sighting.addresses) == ADDRESSES_PER_SITE
@@ -148,9 +148,9 @@ def test_replayed_announcements_cannot_hide_a_new_boot(unproven: bool) -> None:
     book, _ = book_of(1)
     for number in range(ANNOUNCEMENTS_PER_SITE):
         stranger = announce(2, instance=f"copy {number}").attestation
-        book.saw(announce(1, instance=f"copy {number}", **({"attestation": stranger} if unproven else {})))
-    assert book.saw(announce(1, instance="one more", **({"attestation": stranger} if unproven else {}))) == []
-    sighting = only(book.saw(announce(1, instance="true", issued=2, addresses=("10.0.0.2",))))
+        book.add(announce(1, instance=f"copy {number}", **({"attestation": stranger} if unproven else {})))
+    assert book.add(announce(1, instance="one more", **({"attestation": stranger} if unproven else {}))) == []
+    sighting = only(book.add(announce(1, instance="true", issued=2, addresses=("10.0.0.2",))))
     assert isinstance(sighting, DiscoveredSite)
     assert (sighting.verified, sighting.addresses) == (True, ("10.0.0.2",))
 
@@ -164,10 +164,10 @@ def test_would_keep_needs_no_addresses(steps: list[tuple[int, int, int, str]]) -
         announcement = announce(number, instance=f"i{instance}", issued=issued, **change)
         if number == 4:
             announcement = replace(announcement, site=OWN)
-        expected, was_there = book.would_keep(announcement), book.keeps(announcement.instance)
-        book.saw(announcement)
+        expected, was_there = book.would_keep(announcement), book.contains(announcement.instance)
+        book.add(announcement)
         if not was_there:
-            assert book.keeps(announcement.instance) == expected
+            assert book.contains(announcement.instance) == expected
 
 
 def test_a_proven_instance_beats_unproven_ones_of_its_site() -> None:
@@ -175,40 +175,40 @@ def test_a_proven_instance_beats_unproven_ones_of_its_site() -> None:
     keyring.known.add(site(1))
     other = announce(2, site=site(1), instance="odd")  # signed by a non-member, claims site 1
     keyring.known.discard(site(2))
-    book.saw(other)
-    proven = book.saw(announce(1))
+    book.add(other)
+    proven = book.add(announce(1))
     assert isinstance(only(proven), DiscoveredSite)
     assert book.sightings()[0].verified
 
 
 def test_a_site_is_lost_with_its_last_instance() -> None:
     book, _ = book_of(1)
-    book.saw(announce(1, instance="a"))
-    book.saw(announce(1, instance="b", issued=2))
-    assert isinstance(only(book.lost("b")), DiscoveredSite)
-    assert book.lost("a") == [SiteLost(site(1))]
-    assert book.lost("a") == []
+    book.add(announce(1, instance="a"))
+    book.add(announce(1, instance="b", issued=2))
+    assert isinstance(only(book.remove("b")), DiscoveredSite)
+    assert book.remove("a") == [SiteLost(site(1))]
+    assert book.remove("a") == []
 
 
 def test_non_members_are_bounded_and_members_always_fit() -> None:
     members = range(10_000, 10_010)
     book, _ = book_of(*members)
     for number in range(SEEN_SITES + 50):
-        book.saw(announce(number))
+        book.add(announce(number))
     assert len(book.sightings()) == SEEN_SITES
     for number in members:
-        gone, sighting = sorted(book.saw(announce(number)), key=lambda one: isinstance(one, DiscoveredSite))
+        gone, sighting = sorted(book.add(announce(number)), key=lambda one: isinstance(one, DiscoveredSite))
         assert isinstance(gone, SiteLost)
         assert isinstance(sighting, DiscoveredSite)
     assert len(book.sightings()) == SEEN_SITES
     assert sum(sighting.verified for sighting in book.sightings()) == len(members)
-    assert book.saw(announce(1)) == [] or site(1) in {sighting.site for sighting in book.sightings()}
+    assert book.add(announce(1)) == [] or site(1) in {sighting.site for sighting in book.sightings()}
 
 
 def test_an_instance_that_changes_its_site_leaves_the_old_one() -> None:
     book, _ = book_of(1, 2)
-    book.saw(announce(1, instance="x"))
-    news = book.saw(announce(2, instance="x"))
+    book.add(announce(1, instance="x"))
+    news = book.add(announce(2, instance="x"))
     assert SiteLost(site(1)) in news
     assert [sighting.site for sighting in book.sightings()] == [site(2)]
 
@@ -229,7 +229,7 @@ STANDINGS: dict[str, tuple[dict[str, Any], AnnouncementStatus]] = {
 def test_each_announcement_is_listed_with_its_status_until_removed(case: str) -> None:
     changes, standing = STANDINGS[case]
     book = AnnouncementCache(OWN, Keyring({site(1), site(2)}).open, TAG)
-    book.saw(announce(**{"number": 1, "instance": "x", **changes}))
+    book.add(announce(**{"number": 1, "instance": "x", **changes}))
     (seen,) = book.seen()
     assert (seen.instance, seen.standing, bool(seen.reason)) == (
         "x",
@@ -237,24 +237,27 @@ def test_each_announcement_is_listed_with_its_status_until_removed(case: str) ->
         standing is not AnnouncementStatus.VERIFIED,
     )
     assert seen.port == changes.get("port", 4747)
-    book.saw(announce(2, instance="x"))  # replaced by an announcement with the same name
+    book.add(announce(2, instance="x"))  # replaced by an announcement with the same name
     assert [each.standing for each in book.seen()] == [AnnouncementStatus.VERIFIED]
-    book.lost("x")
+    book.remove("x")
     assert book.seen() == []
 
 
 def test_a_malformed_update_is_listed_and_removes_the_instance() -> None:
     book, _ = book_of(1)
-    book.saw(announce(1, instance="x"))
-    assert book.malformed("x", 0, ("10.0.0.1",), "no port") == [SiteLost(site(1)), IgnoredAnnouncement(None, "no port")]
+    book.add(announce(1, instance="x"))
+    assert book.add_malformed("x", 0, ("10.0.0.1",), "no port") == [
+        SiteLost(site(1)),
+        IgnoredAnnouncement(None, "no port"),
+    ]
     assert book.seen() == [SeenAnnouncement("x", AnnouncementStatus.MALFORMED, "no port", addresses=("10.0.0.1",))]
-    book.lost("x")
+    book.remove("x")
     assert book.seen() == []
 
 
 def test_a_keyring_change_can_reveal_a_forgery() -> None:
     book, keyring = book_of()
-    book.saw(announce(1, port=4748, attestation=announce(1).attestation))
+    book.add(announce(1, port=4748, attestation=announce(1).attestation))
     assert [each.standing for each in book.seen()] == [AnnouncementStatus.UNKNOWN_SITE]
     keyring.known.add(site(1))
     assert book.recheck() == [SiteLost(site(1))]
@@ -264,8 +267,8 @@ def test_a_keyring_change_can_reveal_a_forgery() -> None:
 def test_rejected_announcements_are_bounded_and_hide_no_member() -> None:
     book, _ = book_of(1)
     for number in range(2 * REFUSED_ANNOUNCEMENTS):
-        book.malformed(f"lie {number}", 0, (), "rubbish")
-    book.saw(announce(1))
+        book.add_malformed(f"lie {number}", 0, (), "rubbish")
+    book.add(announce(1))
     shown = [each.standing for each in book.seen()]
     assert (len(shown), shown.count(AnnouncementStatus.VERIFIED)) == (REFUSED_ANNOUNCEMENTS + 1, 1)
 
@@ -308,11 +311,11 @@ def test_nearby_pairing_fields_are_parsed(near: bytes | None, name: bytes | None
 
 def test_nearby_pairing_changes_are_reported_but_unverified() -> None:
     book, _ = book_of()
-    assert isinstance(only(book.saw(announce(1))), DiscoveredSite)
-    opened = only(book.saw(announce(1, nearby=4748, name="desk")))
+    assert isinstance(only(book.add(announce(1))), DiscoveredSite)
+    opened = only(book.add(announce(1, nearby=4748, name="desk")))
     assert isinstance(opened, DiscoveredSite)
     assert (opened.nearby, opened.name, opened.verified) == (4748, "desk", False)
-    closed = only(book.saw(announce(1)))
+    closed = only(book.add(announce(1)))
     assert isinstance(closed, DiscoveredSite)
     assert closed.nearby == 0
 

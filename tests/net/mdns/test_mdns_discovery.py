@@ -30,7 +30,7 @@ from meshnode.net.mdns import multicast
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.announcement_status import AnnouncementStatus
-from meshnode.net.mdns.discovery import ONLY_LOOPBACK, UNHEARD, Discovery, DiscoveryState, DiscoveryTiming
+from meshnode.net.mdns.discovery import MULTICAST_BLOCKED, ONLY_LOOPBACK, Discovery, DiscoveryState, DiscoveryTiming
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import (
     LABEL_BYTES,
@@ -43,7 +43,7 @@ from meshnode.net.mdns.responder import (
 
 LIMIT_S = 5.0
 (LOOPBACK,) = (one for one in local_interfaces() if one.loopback)
-QUICK = DiscoveryTiming(rescan_s=0.005, heard_s=0.02, sweep_s=0.01, browse_s=0.0, retry_s=0.005, retry_cap_s=0.02)
+QUICK = DiscoveryTiming(rescan_s=0.005, self_check_s=0.02, sweep_s=0.01, browse_s=0.0, retry_s=0.005, retry_cap_s=0.02)
 OWN_INSTANCE = "own._meshnode._udp.local."
 
 
@@ -193,8 +193,8 @@ async def test_a_denial_by_the_system_is_not_blamed_on_a_firewall():
         rig.wire.echo = False
         await rig.until(lambda: rig.wire.announced)
         rig.wire.live.denial = "denied by macOS"
-        await rig.until(lambda: "denied by macOS" in rig.discovery.deaf)
-        assert "firewall" not in rig.discovery.deaf
+        await rig.until(lambda: "denied by macOS" in rig.discovery.isolation_reason)
+        assert "firewall" not in rig.discovery.isolation_reason
 
 
 async def test_the_responder_learns_of_the_errors_of_its_sockets(monkeypatch):
@@ -244,7 +244,7 @@ async def test_a_repeated_problem_is_reported_once() -> None:
 async def test_a_missing_own_announcement_is_reported_until_it_arrives() -> None:
     async with running() as rig:
         rig.wire.echo = False
-        await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
+        await rig.until(lambda: rig.discovery.state == DiscoveryState(True, MULTICAST_BLOCKED))
         rig.wire.echo = True
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK))
 
@@ -254,7 +254,7 @@ async def test_multicast_blocked_later_is_reported_and_retried() -> None:
         await rig.until(lambda: rig.wire.log.count("browse") > 1)
         assert rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK)
         rig.wire.echo = False
-        await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
+        await rig.until(lambda: rig.discovery.state == DiscoveryState(True, MULTICAST_BLOCKED))
         asked = len(rig.wire.log)
         rig.discovery._timing = QUICK  # the next query would otherwise be minutes away
         await rig.until(lambda: len(rig.wire.log) > asked + 2)
@@ -425,14 +425,14 @@ def test_interfaces_that_cannot_multicast_are_named_with_the_reason() -> None:
     nowhere = Interface("ghost0", 9999, LOOPBACK.addresses[:0])
     paths = multicast_paths(Selection((LOOPBACK, nowhere)))
     assert paths.hosts == ("127.0.0.1",)
-    assert not paths.beyond
+    assert not paths.beyond_loopback
     assert paths.refused == ("ghost0: it has neither an IPv4 nor an IPv6 link-local address",)
 
 
 def test_loopback_is_used_if_no_other_interface_can_multicast() -> None:
     nowhere = Interface("ghost0", 9999, LOOPBACK.addresses[:0])
     paths = multicast_paths(Selection((nowhere,), spare=(LOOPBACK,)))
-    assert (paths.hosts, paths.beyond) == (("127.0.0.1",), False)
+    assert (paths.hosts, paths.beyond_loopback) == (("127.0.0.1",), False)
     assert paths.refused == ("ghost0: it has neither an IPv4 nor an IPv6 link-local address",)
 
 
@@ -480,7 +480,7 @@ async def test_an_untrusted_network_disables_discovery_without_a_notice() -> Non
         rig.joined = {"wlan0": Wifi(b"Home")}
         rig.guard.follow(CAREFUL)
         await rig.until(lambda: rig.wire.log[-1:] == ["announce 4747 10.1.1.1"])
-        await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
+        await rig.until(lambda: rig.discovery.state == DiscoveryState(True, MULTICAST_BLOCKED))
         assert not [text for kind, text in rig.notices._queue if "disabled on" in text]  # type: ignore[attr-defined]
 
 
@@ -585,4 +585,7 @@ async def test_the_state_names_a_pending_system_command(monkeypatch: pytest.Monk
         rig.interfaces = (LOOPBACK, WLAN)
         rig.guard.follow(CAREFUL)
         await rig.until(lambda: rig.discovery.state == DiscoveryState(False, f"waiting for {rig.guard.tool}"))
-        assert (rig.discovery.deaf, rig.discovery.listening) == (f"waiting for {rig.guard.tool}", frozenset())
+        assert (rig.discovery.isolation_reason, rig.discovery.listening) == (
+            f"waiting for {rig.guard.tool}",
+            frozenset(),
+        )

@@ -72,7 +72,7 @@ def test_datagram_size_is_stored_in_the_patched_attributes() -> None:
     assert made.datagram_bytes == made._max_datagram_size == 1452
     source = inspect.getsource(QuicConnection.datagrams_to_send)
     assert "max_datagram_size=self._max_datagram_size" in source
-    assert made._loss._cc is made._control
+    assert made._loss._cc is made._congestion
     for holder in (made._loss._pacer, made._loss._cc):
         assert vars(holder)["_max_datagram_size"] == 1452
     assert not [name for name in vars(made._loss) if "datagram" in name]

@@ -43,7 +43,7 @@ async def settled(link: Link, size: int) -> None:
     """Wait until the MTU search ends without finding a larger size."""
     quic = link.connection.quic
     async with asyncio.timeout(PATIENCE_S):
-        while quic._path_size._due < asyncio.get_running_loop().time():
+        while quic._path_size._next_probe_at < asyncio.get_running_loop().time():
             await link.ping(PATIENCE_S)
             await asyncio.sleep(0.01)
     assert quic.datagram_bytes == size

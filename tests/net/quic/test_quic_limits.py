@@ -268,8 +268,8 @@ def test_notices_count_repeats_and_are_bounded() -> None:
     for number in range(10_000):
         board.post("not-authenticated", f"host {number}", "flood")
     assert len(posted) <= limits.NOTICE_SUBJECTS + 5
-    assert len(board._seen) <= limits.NOTICE_SUBJECTS + 5
+    assert len(board._last_posts) <= limits.NOTICE_SUBJECTS + 5
     now[0] = 1_000.0
     board.post("not-authenticated", "a new host", "again")
     assert posted[-1][2] == "again"
-    assert len(board._seen) <= 5
+    assert len(board._last_posts) <= 5

@@ -97,22 +97,22 @@ async def test_remembered_sources_are_bounded_and_forgotten_when_they_fail() -> 
         sources = SourceAddresses(sock)
         for port in range(1, 3000):
             sources._remember(peer(port), bytes(15) + b"\1" + bytes(4))
-        assert len(sources._pins) == ANSWERED_ADDRESSES
+        assert len(sources._packet_info) == ANSWERED_ADDRESSES
         gone = peer(4000)
         nowhere = bytes.fromhex("20010db8000000000000000000000001") + bytes(4)
         sources._remember(
             gone, nowhere if sock.family == socket.AF_INET6 else bytes([0, 0, 0, 0, 192, 0, 2, 1]) + bytes(4)
         )
         sources.send(b"from an address that this machine does not have", gone)
-        assert gone not in sources._pins
+        assert gone not in sources._packet_info
 
 
 def test_an_interface_is_pinned_only_for_link_local_addresses() -> None:
     link_local = bytes.fromhex("fe80") + bytes(14) + b"\3\0\0\0"
-    assert source_address._pin_of(link_local) == link_local
+    assert source_address._outgoing_packet_info(link_local) == link_local
     wide = bytes.fromhex("2001") + bytes(14)
-    assert source_address._pin_of(wide + b"\3\0\0\0") == wide + bytes(4)
-    assert source_address._pin_of(b"\1\0\0\0" + bytes([10, 0, 0, 1]) + b"\xff" * 4) == bytes(4) + bytes(
+    assert source_address._outgoing_packet_info(wide + b"\3\0\0\0") == wide + bytes(4)
+    assert source_address._outgoing_packet_info(b"\1\0\0\0" + bytes([10, 0, 0, 1]) + b"\xff" * 4) == bytes(4) + bytes(
         [10, 0, 0, 1]
     ) + bytes(4)
 
@@ -298,11 +298,11 @@ async def test_an_oversized_datagram_keeps_the_source_address() -> None:
         async with asyncio.timeout(PATIENCE_S):
             ((_, address),) = await received
         assert server._sources is not None
-        assert address in server._sources._pins
+        assert address in server._sources._packet_info
         assert not server.send(bytes(65_530), address)
-        assert address in server._sources._pins
+        assert address in server._sources._packet_info
         server.rerouted()
-        assert not server._sources._pins
+        assert not server._sources._packet_info
     server.close()
 
 
