@@ -17,7 +17,6 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from meshnode.api.operation import Operation, declared_in, operation
-from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
 from meshnode.api.views.blobs import AttachmentProgress
@@ -69,7 +68,7 @@ from meshnode.api.views.pairing import (
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
 from meshnode.api.views.schema import RemovedTableView
-from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
+from meshnode.api.views.settings import ConfigReceipt, ConfigView, PolicyName, PolicyValue, ReloadView
 from meshnode.api.views.table_files import ExportChunk, ImportOptions, TableExport, TableImport
 from meshnode.errors import (
     BehindError,

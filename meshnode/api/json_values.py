@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 def to_json_builtins(value: Any) -> Any:
     """Convert views and row values to objects that `json` can serialize."""
-    return _wrapped(msgspec.to_builtins(value, builtin_types=(bytes,)))
+    return _encode_byte_strings(msgspec.to_builtins(value, builtin_types=(bytes,)))
 
 
 def to_json(value: Any) -> str:
@@ -38,7 +38,7 @@ def to_json(value: Any) -> str:
 def from_json_builtins(raw: Any, kind: type[T]) -> T:
     """Convert parsed JSON to `kind`. Raises UsageError with the location of a mismatch."""
     try:
-        return msgspec.convert(_unwrapped(raw), kind)
+        return msgspec.convert(_decode_byte_strings(raw), kind)
     except msgspec.ValidationError as error:
         raise UsageError(str(error)) from error
     except RecursionError as error:
@@ -48,7 +48,9 @@ def from_json_builtins(raw: Any, kind: type[T]) -> T:
 def parse_json(text: str | bytes) -> Any:
     """Parse JSON and decode byte strings. Raises UsageError for invalid JSON, NaN or duplicate keys."""
     try:
-        return _unwrapped(json.loads(text, parse_constant=_no_constant, object_pairs_hook=_object))
+        return _decode_byte_strings(
+            json.loads(text, parse_constant=_reject_constant, object_pairs_hook=_object_without_duplicates)
+        )
     except RecursionError as error:
         raise UsageError("invalid JSON: nested too deeply") from error
     except ValueError as error:
@@ -123,23 +125,23 @@ def _check_text(value: str) -> None:
         raise UsageError("text is not valid Unicode: it contains invalid UTF-8 or a lone surrogate") from error
 
 
-def _wrapped(value: Any) -> Any:
+def _encode_byte_strings(value: Any) -> Any:
     if isinstance(value, bytes):
         return {BYTES_NAME: value.hex()}
     if isinstance(value, dict):
-        return {name: _wrapped(item) for name, item in value.items()}
+        return {name: _encode_byte_strings(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_wrapped(item) for item in value]
+        return [_encode_byte_strings(item) for item in value]
     return value
 
 
-def _unwrapped(raw: Any) -> Any:
+def _decode_byte_strings(raw: Any) -> Any:
     if isinstance(raw, dict):
         if BYTES_NAME in raw and len(raw) == 1:
             return _bytes(raw[BYTES_NAME])
-        return {name: _unwrapped(item) for name, item in raw.items()}
+        return {name: _decode_byte_strings(item) for name, item in raw.items()}
     if isinstance(raw, list):
-        return [_unwrapped(item) for item in raw]
+        return [_decode_byte_strings(item) for item in raw]
     return raw
 
 
@@ -150,7 +152,7 @@ def _bytes(text: Any) -> bytes:
         raise UsageError(f'"{BYTES_NAME}" takes an even number of hex digits') from error
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _object_without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in pairs:
         if name in found:
@@ -159,5 +161,5 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
-def _no_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a JSON number")

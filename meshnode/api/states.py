@@ -42,7 +42,8 @@ def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> t
     if peer.stuck:
         return STALLED, peer.note
     if not peer.linked:
-        return UP_TO_DATE if peer.via and has_connection and is_delivered(peer) else OFFLINE, _remaining_work(peer)
+        syncs_through_relay = bool(peer.via) and has_connection  # `via` is the member that relayed its progress report
+        return UP_TO_DATE if syncs_through_relay and is_delivered(peer) else OFFLINE, _remaining_work(peer)
     if table_problem:
         return TABLES_DIFFER, table_problem
     return UP_TO_DATE if is_delivered(peer) and not peer.incoming else SYNCING, _remaining_work(peer)
@@ -65,8 +66,8 @@ def file_state(file: AdoptedFileView) -> str:
     """Return an adopted file's state. Only `PAUSED` and `VERSIONS_DIFFER` can need the user."""
     if file.problem and file.waits_for in ("close", "lock"):
         return IN_USE
-    if file.problem:
+    if file.problem:  # a wait for data from other devices ends by itself
         return SYNCING if file.waits_for in ("peer", "changeset", "content") else PAUSED
-    if file.versions:
+    if file.versions:  # changes wait because devices run different versions of the application
         return VERSIONS_DIFFER
     return SYNCING if file.unsigned or file.pending else UP_TO_DATE

@@ -41,6 +41,7 @@ def first_acked(ranges: Sequence[AckRange], position: int) -> Hlc | None:
     if not covering or any(each.hlc is None for each in covering):
         return None
     first = min(covering, key=lambda each: each.hlc or Hlc(0, 0))
+    # A merged range has a later frame's ack, and a resent event may have arrived before.
     return first.hlc if first.kind in (ORDERED, LIVE) else None
 
 
@@ -60,16 +61,22 @@ def prune_ranges(ranges: Sequence[AckRange], limit: int) -> list[AckRange]:
     sent = [each for each in ranges if each.kind == SENT]
     ordered = sorted(each for each in ranges if each.kind in (ORDERED, MERGED))
     out_of_order = sorted(each for each in ranges if each.kind in (LIVE, RESENT))
-    kept = max(limit // 4, 1)
-    if pruned := out_of_order[:-kept]:
-        out_of_order = [AckRange(pruned[0].first, max(each.last for each in pruned), None, LIVE), *out_of_order[-kept:]]
-    old, new = ordered[:-kept], ordered[-kept:]
+    recent = max(limit // 4, 1)  # each of the four parts of the result gets a quarter
+    if pruned := out_of_order[:-recent]:
+        summary = AckRange(pruned[0].first, max(each.last for each in pruned), hlc=None, kind=LIVE)
+        out_of_order = [summary, *out_of_order[-recent:]]
+    merged = _merge_contiguous(ordered[:-recent])
+    return [*sent, *merged[-(limit // 4) :], *ordered[-recent:], *out_of_order]
+
+
+def _merge_contiguous(ranges: Sequence[AckRange]) -> list[AckRange]:
+    """Merge neighbouring ranges under their latest ack. Those whose ack is unknown merge only with each other."""
     merged: list[AckRange] = []
-    for current in old:
+    for current in ranges:
         before = merged[-1] if merged else None
         if before is not None and (before.hlc is None) is (current.hlc is None):
             hlc = None if before.hlc is None or current.hlc is None else max(before.hlc, current.hlc)
             merged[-1] = AckRange(before.first, current.last, hlc, MERGED)
         else:
             merged.append(current)
-    return [*sent, *merged[-(limit // 4) :], *new, *out_of_order]
+    return merged

@@ -67,10 +67,12 @@ def reading(hlc: tuple[int, int]) -> Reading:
 
 
 def reading_of(rank: Rank) -> Reading:
+    """Return the HLC of an event, given its rank: 16 bytes of HLC, then the site id and the event id."""
     return int.from_bytes(rank[:16])
 
 
 def _author_of(rank: Rank) -> bytes:
+    """Return the prefix of the site id by which ancestry names an event's author."""
     return rank[16 : 16 + _AUTHOR_BYTES]
 
 
@@ -81,17 +83,18 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
 
     @classmethod
     def up_to(cls, rank: Rank, after: Reading) -> Ranges:
-        """Return an event together with its author's earlier writes above a reading."""
+        """Return the set of the event `rank` and its author's earlier writes above the reading `after`."""
         last = reading_of(rank)
         return cls({_author_of(rank): (min(after, last - 1), last)})
 
     def __contains__(self, rank: Rank) -> bool:
+        """Return whether the event is in a range of its author, which is so if an odd number of bounds lie below it."""
         return bisect_left(self.bounds.get(_author_of(rank), ()), reading_of(rank)) % 2 == 1
 
     def __or__(self, other: Ranges) -> Ranges:
         bounds = dict(self.bounds)
         for author, theirs in other.bounds.items():
-            bounds[author] = _joined(bounds[author] + theirs) if author in bounds else theirs
+            bounds[author] = _merge_ranges(bounds[author] + theirs) if author in bounds else theirs
         return Ranges(bounds)
 
     def until(self, last: Reading, site: bytes = b"") -> Ranges:
@@ -118,7 +121,7 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
 NOTHING: Final = Ranges({})
 
 
-def _joined(bounds: tuple[Reading, ...]) -> tuple[Reading, ...]:
+def _merge_ranges(bounds: tuple[Reading, ...]) -> tuple[Reading, ...]:
     """Merge the ranges that overlap or touch. Bounds alternate between a range's start and its end."""
     joined: list[Reading] = []
     for after, last in sorted(zip(bounds[::2], bounds[1::2], strict=True)):
@@ -143,7 +146,7 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
         return self.others.until(reading_of(rank)) | own if self.others.bounds else own
 
     def includes(self, rank: Rank, earlier: Rank) -> bool:
-        """Return whether `of(rank)` has a write of lower rank, without building the set."""
+        """Return whether the event `rank`, which makes this claim, includes the lower-ranked write `earlier`."""
         return earlier in self.others or (
             _author_of(earlier) == _author_of(rank) and reading_of(earlier) > self.own_after
         )
@@ -157,18 +160,19 @@ _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
 
 def encode(claims: Claims, *, is_annotation: bool = False) -> bytes:
     """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts."""
-    count = ANCESTRY_RANGES
+    ranges_per_author = ANCESTRY_RANGES
+    named_columns = sorted(each for each in claims if each is not None) if len(claims) > 1 else ()
     while True:
-        columns: dict[tuple[bytes, ...], list[str]] = {}  # by encoded claim
-        for column in sorted(each for each in claims if each is not None) if len(claims) > 1 else ():
-            columns.setdefault(_encode_claim(claims[column], count), []).append(column)
-        groups = [cbor.array((_NULL, *_encode_claim(claims[None], count)))]
-        for items, names in columns.items():
-            groups.append(cbor.array((cbor.dump(names, floats=False), *items)))
-        cell = is_annotation.to_bytes() + cbor.array(groups)
-        if len(cell) <= ANCESTRY_BYTES or not count:
+        columns_by_claim: dict[tuple[bytes, ...], list[str]] = {}  # equal claims are written once
+        for column in named_columns:
+            columns_by_claim.setdefault(_encode_claim(claims[column], ranges_per_author), []).append(column)
+        groups = [cbor.array((_NULL, *_encode_claim(claims[None], ranges_per_author)))]  # for all other columns
+        for claim, names in columns_by_claim.items():
+            groups.append(cbor.array((cbor.dump(names, floats=False), *claim)))
+        cell = is_annotation.to_bytes() + cbor.array(groups)  # an annotation is an event that writes no cell
+        if len(cell) <= ANCESTRY_BYTES or not ranges_per_author:
             return cell
-        count //= 2
+        ranges_per_author //= 2
 
 
 def _encode_claim(claim: Claim, count: int) -> tuple[bytes, ...]:
@@ -178,13 +182,14 @@ def _encode_claim(claim: Claim, count: int) -> tuple[bytes, ...]:
         clocks = cbor.array([*map(_encode_clock, bounds[-2 * count :])])
         others.append(_PAIR_HEAD + _AUTHOR_HEAD + author + clocks)
     items = _encode_clock(claim.own_after), cbor.array(others)
-    if claim.parents is None:
+    if claim.parents is None:  # the last two items are only for columns with a merge rule
         return items
     return *items, cbor.encode(list(claim.parents)), cbor.encode(claim.is_write_back)
 
 
 @lru_cache(maxsize=64)  # most are the start of a period
 def _encode_clock(value: Reading) -> bytes:
+    """Encode a reading as the CBOR pair of its physical and logical parts."""
     value = max(value, 0)
     return _PAIR_HEAD + cbor.head(0, value >> 64) + cbor.head(0, value & U64_MAX)
 
@@ -193,15 +198,16 @@ def decode_untrusted(cell: bytes) -> Claims:
     """Return the claims in an ancestry cell. An invalid one includes nothing."""
     if len(cell) > ANCESTRY_BYTES:
         return _NO_CLAIMS
-    return _decode(cell) if len(cell) > _CACHED_BYTES else _cached(cell)
+    return _decode(cell) if len(cell) > _CACHED_BYTES else _decode_cached(cell)
 
 
 def _decode(cell: bytes) -> Claims:
     """Decode an ancestry cell. A malformed one claims nothing, which can only add conflicts."""
     claims = dict(_NO_CLAIMS)
     try:
-        for each in msgspec.convert([cbor.load_untrusted(cell[1:])], _Cell, builtin_types=(bytes,)).groups:
-            is_write_back = each.is_write_back and bool(each.parents)
+        groups = cbor.load_untrusted(cell[1:])  # the first byte is a flag
+        for each in msgspec.convert([groups], _Cell, builtin_types=(bytes,)).groups:
+            is_write_back = each.is_write_back and bool(each.parents)  # a merged value must name the edits in it
             claim = Claim(reading(each.own_after), _checked_ranges(each.others), each.parents, is_write_back)
             for column in (None,) if each.columns is None else each.columns:
                 claims[column] = claim
@@ -210,10 +216,11 @@ def _decode(cell: bytes) -> Claims:
     return claims
 
 
-_cached: Final = lru_cache(maxsize=1024)(_decode)  # an author repeats a cell until another writes
+_decode_cached: Final = lru_cache(maxsize=1024)(_decode)  # an author repeats a cell until another writes
 
 
 def _checked_ranges(others: list[tuple[bytes, list[_Clock]]]) -> Ranges:
+    """Convert each author's decoded bounds. Raises CodecError unless they are paired, sorted and within the limit."""
     bounds = {}
     for author, clocks in others:
         if len(clocks) % 2 or len(clocks) > 2 * ANCESTRY_RANGES or clocks != sorted(clocks):
@@ -232,6 +239,7 @@ class Periods:
         self.latest: dict[bytes, VersionChange] = {}  # of the sites that can read ancestry
         # By site, latest first: each period's start, and whether it has ancestry.
         self._starts: dict[bytes, list[tuple[Reading, bool]]] = {}
+        # A downgraded site cannot end its own period, so another announcement names it by signer and issue time.
         ends = {each.ends: each.after for _, each in announcements}
         for site, each in announcements:
             self.latest[site] = each
@@ -250,6 +258,6 @@ class Periods:
     def start(self, rank: Rank) -> Reading | None:
         """Return the start of an event's period, or None if the event has no ancestry by default."""
         for after, has_ancestry in self._starts.get(rank[SITE_OF_RANK], ()):
-            if not after or after < reading_of(rank):
+            if not after or after < reading_of(rank):  # the latest period that began before the event
                 return after if has_ancestry else None
         return None

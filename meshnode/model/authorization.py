@@ -70,12 +70,14 @@ def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> 
         return f"{short_text(signer)} is not a member"
     if member.cutoff is not None and body.issued > member.cutoff:
         return f"{site_label(membership, signer)} was retired"
-    if isinstance(body, Retirement) and body.site == signer and member.path is None:
-        return None  # a device that never was an authority may retire itself
-    role = member.role_at(body.issued)
-    if member.path is not None and role == AUTHORITY:
+    retires_itself = isinstance(body, Retirement) and body.site == signer
+    was_ever_authority = member.path is not None
+    if retires_itself and not was_ever_authority:
         return None
-    if isinstance(body, Retirement) and body.site == signer:
+    role = member.role_at(body.issued)
+    if was_ever_authority and role == AUTHORITY:
+        return None
+    if retires_itself:
         return f"{site_label(membership, signer)} is a former authority, so only a senior authority can retire it"
     return f"{site_label(membership, signer)} is a {role}, not an authority"
 
@@ -86,10 +88,11 @@ def _subject_problem(membership: Membership, signer: bytes, subject: Member | No
         return None
     label = site_label(membership, subject.site)
     if isinstance(body, Retirement):
-        if subject.cutoff is not None and body.cutoff >= subject.cutoff:
+        if subject.cutoff is not None and body.cutoff >= subject.cutoff:  # only an earlier cutoff has an effect
             return f"{label} is already retired"
     elif subject.cutoff is not None:
         return f"{label} was retired permanently; it must join as a new device"
+    # Seniority matters only when one authority retires another or changes its role.
     if isinstance(body, Vouch) or signer in (subject.site, membership.founder) or subject.path is None:
         return None
     path = membership.by_site[signer].path

@@ -181,7 +181,7 @@ def fits_reference(column: str) -> bool:
 
 
 def decode_references_untrusted(payload: Mapping[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
-    """Undo `encode_references`, and also return the columns that hold references.
+    """Return an event's cells with `photo:meshnode-blob` decoded as `photo`, and the names of such columns.
 
     An invalid reference, or one beside a cell with the plain name, stays under its suffixed name and is ignored.
     """
@@ -189,6 +189,7 @@ def decode_references_untrusted(payload: Mapping[str, Any]) -> tuple[dict[str, A
     for name, value in payload.items():
         plain = name.removesuffix(REFERENCE_SUFFIX)
         found = None
+        # An ordinary cell fails this test too, since its plain name is its own.
         if plain and plain not in payload and not plain.endswith(REFERENCE_SUFFIX):
             found = LargeValue.unpack_untrusted(value) if type(value) is bytes else reference_in(value)
         if found is None:

@@ -41,9 +41,11 @@ def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
     if not 0 < hlc.logical >> _SLOT_SHIFT < _SLOTS:
         return None
     tag = (hlc.logical & _BELOW_SLOT) >> _TAG_SHIFT
-    if tag != _tag(site, tag >> _CHECK_BITS):
+    nonce = tag >> _CHECK_BITS
+    if tag != _tag(site, nonce):  # the counter was inherited from another site's changeset
         return None
-    return Mark(site + tag.to_bytes(3, "big"), (hlc.logical >> 1) % MAX_EVENTS, bool(hlc.logical & 1))
+    index, is_last = (hlc.logical >> 1) % MAX_EVENTS, bool(hlc.logical & 1)
+    return Mark(site + tag.to_bytes(3, "big"), index, is_last)
 
 
 def state_mark(sender: bytes) -> Mark:
@@ -57,7 +59,7 @@ class ChangesetClock:
     def __init__(self, site: bytes, start: Hlc, nonce: int) -> None:
         self._tag = _tag(site, nonce % _NONCES)
         self._physical, self._slot = start.physical, (start.logical >> _SLOT_SHIFT) + 1
-        if self._slot >= _SLOTS:
+        if self._slot >= _SLOTS:  # this millisecond has no slot left
             self._physical, self._slot = start.physical + 1, 1
         self.issued = 0
 
@@ -87,5 +89,6 @@ def without_mark(hlc: Hlc) -> Hlc:
 
 
 def _tag(site: bytes, nonce: int) -> int:
-    check = zlib.crc32(site + nonce.to_bytes(2, "big")) % ((1 << _CHECK_BITS) - 1) + 1  # never 0, as after `end`
+    """Return the nonce and check fields of a mark as one number."""
+    check = zlib.crc32(site + nonce.to_bytes(2, "big")) % ((1 << _CHECK_BITS) - 1) + 1  # never 0, as in plain clocks
     return nonce << _CHECK_BITS | check

@@ -57,7 +57,7 @@ class Side:
 
     @property
     def is_write(self) -> bool:
-        """Whether this is the write in a write/delete conflict. A delete's None is always kept."""
+        """Whether this is the write in a write/delete conflict. The delete is the side with `kept` and no value."""
         return not self.kept or self.value is not None
 
     @property

@@ -84,7 +84,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_annotation(self) -> bool:
         """Whether the event writes no cell, and only carries ancestry or values that have lost (profile §27.1)."""
-        return self.ancestry is not None and self.ancestry[:1] == b"\1" and all(map(is_lost_value, self.columns or ()))
+        is_flagged = self.ancestry is not None and self.ancestry[:1] == b"\1"
+        return is_flagged and all(map(is_lost_value, self.columns or ()))
 
     def references(self) -> dict[str, LargeValue | Attachment]:
         """Return the large values and attachments that the event writes, by column."""
@@ -165,6 +166,7 @@ def reparse_event(data: bytes, key_bytes: bytes) -> Event:
 
 
 def _event(envelope: cose.Envelope, data: bytes, payload: dict[str, Any], key_bytes: bytes) -> Event:
+    """Build an event from its decoded payload, separating the ancestry cell and decoding references to blobs."""
     columns, key, _, table, logical, schema, physical = payload.values()
     hlc, referring = Hlc(physical, logical), _NO_COLUMNS
     ancestry = _take_ancestry(columns)
@@ -175,11 +177,10 @@ def _event(envelope: cose.Envelope, data: bytes, payload: dict[str, Any], key_by
 
 def _take_ancestry(columns: dict[str, Any] | None) -> bytes | None:
     """Remove the ancestry cell from an event's columns and return it, or return None."""
-    return (
-        columns.pop(ANCESTRY_CELL)
-        if columns and ANCESTRY_CELL in columns and type(columns[ANCESTRY_CELL]) is bytes
-        else None
-    )
+    if columns and ANCESTRY_CELL in columns and type(columns[ANCESTRY_CELL]) is bytes:
+        cell: bytes = columns.pop(ANCESTRY_CELL)
+        return cell
+    return None
 
 
 def encode_key(key: Mapping[str, KeyValue]) -> bytes:
@@ -283,11 +284,12 @@ def draft_event(
 
     If the event would be too large, its largest values are replaced by the references that `store` returns.
     """
-    movable = _movable(columns) if columns and store else []
+    movable = _large_value_candidates(columns) if columns and store else []
     if ancestry is not None:
         columns = {**(columns or {}), ANCESTRY_CELL: ancestry}
     while True:
-        if not movable or sum(size for size, _ in movable) <= EVENT_BYTES:
+        may_fit = not movable or sum(size for size, _ in movable) <= EVENT_BYTES  # avoids encoding huge values
+        if may_fit:
             draft = _draft(schema, table, row_key, columns, hlc)
             if len(draft.payload) <= _PAYLOAD_BYTES:
                 return draft
@@ -296,11 +298,11 @@ def draft_event(
                 raise UsageError(f"this write needs an event of {size} bytes; the limit is {EVENT_BYTES}")
         assert columns
         assert store
-        name = movable.pop()[1]
-        columns = {**columns, name: store(cast("str | bytes", columns[name]))}
+        _, largest = movable.pop()
+        columns = {**columns, largest: store(cast("str | bytes", columns[largest]))}
 
 
-def _movable(columns: Mapping[str, Any]) -> list[tuple[int, str]]:
+def _large_value_candidates(columns: Mapping[str, Any]) -> list[tuple[int, str]]:
     """Return the size and column of each value that may move to a blob, smallest first."""
     sizes = [
         (len(content_of(value)), name)
@@ -352,13 +354,13 @@ def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: A
         raise MalformedError("hlc_physical_ms must be an unsigned 64-bit integer")
     if type(logical) is not int or not 0 <= logical <= U64_MAX:
         raise MalformedError("hlc_logical must be an unsigned 64-bit integer")
-    to_logical, to_physical = _around_logical(schema, table, DELETE if columns is None else UPSERT)
+    to_logical, to_physical = _encode_constant_parts(schema, table, DELETE if columns is None else UPSERT)
     rest = to_logical + cbor.head(0, logical) + to_physical + cbor.head(0, physical)
     return b"".join((_OPENING, _encode_columns(columns), _ROW_KEY, key_bytes, rest))
 
 
 @lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
-def _around_logical(schema: str, table: str, operation: str) -> tuple[bytes, bytes]:
+def _encode_constant_parts(schema: str, table: str, operation: str) -> tuple[bytes, bytes]:
     """Return the bytes between the row key and the logical clock, and between the logical and physical clocks."""
     _check_name(schema, "table_schema")
     _check_name(table, "table_name")

@@ -47,15 +47,23 @@ def time_text(ms: int) -> str:
     if not _FIRST_MS <= ms <= _LAST_MS:
         return str(ms)
     days, rest = divmod(ms, 86_400_000)
-    era, day = divmod(days + 719_468, 146_097)  # 400-year eras since 1 March of the year 0
-    years = (day - day // 1_460 + day // 36_524 - day // 146_096) // 365
-    day -= 365 * years + years // 4 - years // 100
-    month = (5 * day + 2) // 153  # 0 is March
-    date = day - (153 * month + 2) // 5 + 1
-    month = month + 3 if month < 10 else month - 9
-    year = 400 * era + years + (month <= 2)
+    year, month, day = _civil_from_days(days)
     hour, minute, second = rest // 3_600_000, rest // 60_000 % 60, rest // 1_000 % 60
-    return f"{year:04}-{month:02}-{date:02}T{hour:02}:{minute:02}:{second:02}.{rest % 1000:03}Z"
+    return f"{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{rest % 1000:03}Z"
+
+
+def _civil_from_days(days: int) -> tuple[int, int, int]:
+    """Convert days since 1970 to a year, month and day. This package may not import `datetime`, which has a clock.
+
+    This is Howard Hinnant's algorithm. Its years start on 1 March, so that a leap day comes last.
+    """
+    era, day_of_era = divmod(days + 719_468, 146_097)  # 400-year eras since the year 0
+    year_of_era = (day_of_era - day_of_era // 1_460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
+    day_of_year = day_of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)
+    months_since_march = (5 * day_of_year + 2) // 153  # every five months have 153 days
+    day = day_of_year - (153 * months_since_march + 2) // 5 + 1
+    month = (months_since_march + 2) % 12 + 1
+    return 400 * era + year_of_era + (month <= 2), month, day
 
 
 def date_text(ms: int, now_ms: int) -> str:

@@ -58,7 +58,7 @@ class Stride(NamedTuple):
     def tick(self, last: Hlc, now_ms: int) -> Hlc:
         """Return the HLC for a local event."""
         hlc = tick(last, now_ms)
-        if self.step and not self.until_ms < hlc.physical <= now_ms:
+        if self.step and (hlc.physical <= self.until_ms or hlc.physical > now_ms):
             return _carried(hlc.physical, hlc.logical + self.step)
         return hlc
 
@@ -66,7 +66,7 @@ class Stride(NamedTuple):
 def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
     """Return the local HLC after receiving `remote` (SSP/1 §5)."""
     physical = max(last.physical, remote.physical, now_ms)
-    logical = -1
+    logical = -1  # the counter restarts at 0 if the wall clock is ahead of both
     if last.physical == physical:
         logical = last.logical
     if remote.physical == physical:

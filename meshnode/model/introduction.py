@@ -32,10 +32,13 @@ def retirement_proof(membership: Membership, records: Mapping[bytes, Record], si
 def _record_chains(
     membership: Membership, records: Mapping[bytes, Record], sites: Iterable[bytes], *, signing: bool
 ) -> dict[bytes, Record]:
-    """Collect the record chains from the founder to `sites`. `signing` includes the sites' own promotions."""
+    """Return the records that admitted `sites`, and those that admitted and promoted their signers, up to the founder.
+
+    With `signing`, also include the promotions of `sites` themselves, which prove that they may sign records.
+    """
     chain: dict[bytes, Record] = {}
     waiting, seen = list(sites), {membership.founder}  # the founder needs no introduction
-    first = set() if signing else set(waiting)
+    without_promotions = set() if signing else set(waiting)
     while waiting:
         member = membership.by_site.get(waiting.pop())
         if member is None or member.site in seen:
@@ -44,7 +47,9 @@ def _record_chains(
         promotions = [each for each, role in zip(member.role_ids, member.roles, strict=True) if role == AUTHORITY]
         # The vouch alone would present an invited reader as a member.
         restriction = member.role_ids[:1] if member.initial_role == member.role == READER else ()
-        for record_id in (*restriction, member.admitted, *(() if member.site in first else promotions)):
+        if member.site in without_promotions:
+            promotions = []
+        for record_id in (*restriction, member.admitted, *promotions):
             record = records[record_id]
             chain[record_id] = record
             waiting.append(record.signer)
@@ -58,10 +63,10 @@ def evaluate_records_untrusted(records: Iterable[bytes], *, mesh_id: bytes, foun
     # Each pass can verify the records of the members that the one before has admitted.
     while True:
         membership = evaluate_membership(verified, founder_key)
-        ready = [each for each in waiting if membership.key_of(each[1].signer) is not None]
+        ready = [(envelope, record) for envelope, record in waiting if membership.key_of(record.signer) is not None]
         if not ready:
             return membership
-        waiting = [each for each in waiting if membership.key_of(each[1].signer) is None]
+        waiting = [(envelope, record) for envelope, record in waiting if membership.key_of(record.signer) is None]
         verified += [record for envelope, record in ready if _has_valid_signature(envelope, mesh_id, membership)]
 
 

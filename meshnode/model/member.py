@@ -55,9 +55,10 @@ class Member(msgspec.Struct, frozen=True):
         for start, end, role in zip(starts, ends, (self.initial_role, *self.roles), strict=True):
             if self.cutoff is not None and (end is None or end > self.cutoff):
                 end = self.cutoff
-            if role == READER or (start is not None and end is not None and end <= start):
+            is_empty = start is not None and end is not None and end <= start
+            if role == READER or is_empty:
                 continue
-            if spans and spans[-1][1] == start and start is not None:
+            if spans and spans[-1][1] == start and start is not None:  # it continues the previous span
                 spans[-1] = (spans[-1][0], end)
             else:
                 spans.append((start, end))

@@ -22,6 +22,7 @@ from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable
 from heapq import heappop, heappush
+from typing import NamedTuple
 
 import msgspec
 
@@ -116,11 +117,25 @@ class Membership(msgspec.Struct, frozen=True):
         return [self.by_site[site] for site in sorted(self.by_site)]
 
 
+class _VouchEntry(NamedTuple):
+    issued: Hlc
+    signer: bytes
+    record_id: bytes
+    vouch: Vouch
+
+
+class _RoleEntry(NamedTuple):
+    issued: Hlc
+    signer: bytes
+    record_id: bytes
+    role: str
+
+
 class _Subject(msgspec.Struct):
     """The effect on one site of the records evaluated so far."""
 
-    vouches: list[tuple[Hlc, bytes, bytes, Vouch]] = []  # sorted by issued, signer, record id
-    roles: list[tuple[Hlc, bytes, bytes, str]] = []  # sorted by issued, signer, record id
+    vouches: list[_VouchEntry] = []  # sorted by issued, signer, record id
+    roles: list[_RoleEntry] = []  # sorted by issued, signer, record id
     admitted: bytes = b""  # the first effective vouch
     paths: list[Path] = []  # promotions that are queued once the site has a vouch
     cutoff: Hlc | None = None
@@ -129,13 +144,18 @@ class _Subject(msgspec.Struct):
 
     def role_at(self, hlc: Hlc) -> str:
         index = bisect_left(self.roles, (hlc,))  # a 1-tuple sorts before every longer one: roles issued below hlc
-        return self.roles[index - 1][3] if index else MEMBER
+        return self.roles[index - 1].role if index else MEMBER
 
     def initial_role(self) -> str:
-        """Return `reader` if that role was issued together with the earliest vouch, and otherwise `member`."""
-        # Both kinds of entry start with the time and the signer.
-        together = bool(self.roles) and self.roles[0][:2] == self.vouches[0][:2]
-        return READER if together and self.roles[0][3] == READER else MEMBER
+        """Return `reader` if the site was invited as one, and otherwise `member`.
+
+        The inviter of a reader signs the vouch and the role with the same clock.
+        """
+        if not self.roles:
+            return MEMBER
+        first, vouch = self.roles[0], self.vouches[0]
+        came_with_vouch = first.issued == vouch.issued and first.signer == vouch.signer
+        return READER if came_with_vouch and first.role == READER else MEMBER
 
     def retire(self, retirement: Retirement) -> None:
         """Add a retirement. Several combine to the strictest result, so their order does not matter."""
@@ -175,11 +195,11 @@ class _Evaluation:
             if site not in self.settled:
                 self.settled[site] = path
                 self._apply_voids(site)
-                self._settle(site, path)
+                self._apply_records_of(site, path)
         for site, subject in self.subjects.items():
             if subject.vouches and site not in self.settled:
                 self._apply_voids(site)
-        self._retire_themselves()
+        self._apply_self_retirements()
         by_site = {site: self._member(site, subject) for site, subject in self.subjects.items() if subject.vouches}
         void_ids = frozenset(each for signed in self._signed_voids.values() for each in signed)
         counted = frozenset(self.counted)
@@ -198,7 +218,7 @@ class _Evaluation:
             if any(void.covers(issued) for void in voids.values()):
                 self.voided[record_id] = issued
 
-    def _settle(self, signer: bytes, path: Path) -> None:
+    def _apply_records_of(self, signer: bytes, path: Path) -> None:
         """Apply the records that an authority signed while it was entitled to."""
         for issued, record_id, record in self._signed.get(signer, ()):
             if self._may_sign(signer, issued, record_id):
@@ -208,12 +228,12 @@ class _Evaluation:
         """Return whether a record's signer was an authority then and, if it is retired, the record is honoured."""
         if signer == self.founder:
             return True
-        standing = self.subjects[signer]
-        if standing.role_at(issued) != AUTHORITY:
+        signer_state = self.subjects[signer]
+        if signer_state.role_at(issued) != AUTHORITY:
             return False
-        if standing.cutoff is None:
+        if signer_state.cutoff is None:
             return True
-        return issued <= standing.cutoff and record_id in (standing.honours or ())
+        return issued <= signer_state.cutoff and record_id in (signer_state.honours or ())
 
     def _apply(self, record: Record, issued: Hlc, path: Path) -> None:
         """Apply one record of the authority with this `path` to the site that the record is about."""
@@ -236,17 +256,19 @@ class _Evaluation:
             subject.retire(body)
         elif isinstance(body, Vouch):
             subject.admitted = subject.admitted or record.record_id
-            insort(subject.vouches, (issued, record.signer, record.record_id, body), key=lambda item: item[:3])
+            insort(
+                subject.vouches, _VouchEntry(issued, record.signer, record.record_id, body), key=lambda item: item[:3]
+            )
         else:
-            insort(subject.roles, (issued, record.signer, record.record_id, body.role))
+            insort(subject.roles, _RoleEntry(issued, record.signer, record.record_id, body.role))
             if body.role == AUTHORITY:
                 subject.paths.append((*path, (issued, record.record_id)))
         if subject.vouches:  # a promotion takes effect only once the site is a member
             while subject.paths:
                 heappush(self._queue, (subject.paths.pop(), body.site))
 
-    def _retire_themselves(self) -> None:
-        """Apply `leave` for the sites that were never authorities, and whose records `_settle` has not read."""
+    def _apply_self_retirements(self) -> None:
+        """Retire the sites that have left the mesh, except authorities, whose records are already applied."""
         for site, signed in self._signed.items():
             subject = self.subjects.get(site)
             if site in self.settled or subject is None or not subject.vouches:
@@ -270,13 +292,13 @@ class _Evaluation:
             vouched_by=signer,
             vouched_at=issued,
             path=self.settled.get(site),
-            role_starts=tuple(start for start, _, _, _ in subject.roles),
-            roles=tuple(role for _, _, _, role in subject.roles),
-            role_ids=tuple(record_id for _, _, record_id, _ in subject.roles),
+            role_starts=tuple(each.issued for each in subject.roles),
+            roles=tuple(each.role for each in subject.roles),
+            role_ids=tuple(each.record_id for each in subject.roles),
             cutoff=subject.cutoff,
             honours=subject.honours or frozenset(),
             latest=subject.latest,
-            admitted_at=subject.vouches[0][0],
+            admitted_at=subject.vouches[0].issued,
             initial_role=subject.initial_role(),
         )
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
-from functools import cached_property, reduce
+from functools import cached_property
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -94,12 +94,15 @@ class Profile(_Section, frozen=True, dict=True):
 
     def table(self, name: str) -> TableProfile:
         """Return all that is stated about a table. Its own section overrides patterns, and longer ones shorter ones."""
-        if name not in self._resolved:
+        if name not in self._table_cache:
             patterns = sorted(self.tables, key=lambda each: (each == literal(name), len(each), each))
-            matches = ((self.tables[each], match(each, name)) for each in patterns)
-            sections = (_filled(section, text) for section, text in matches if text is not None)
-            self._resolved[name] = reduce(overlay, sections, TableProfile())
-        return self._resolved[name]
+            merged = TableProfile()
+            for pattern in patterns:
+                wildcard_text = match(pattern, name)
+                if wildcard_text is not None:
+                    merged = overlay(merged, _expand_parent_wildcards(self.tables[pattern], wildcard_text))
+            self._table_cache[name] = merged
+        return self._table_cache[name]
 
     def is_local(self, table: str) -> bool:
         return bool(self.table(table).local)
@@ -117,17 +120,17 @@ class Profile(_Section, frozen=True, dict=True):
         return profile
 
     def with_renamed_tables(self, renames: Mapping[str, str]) -> Profile:
-        """Return the profile with what it states about some tables under their new names."""
-        now = {literal(old): literal(new) for old, new in renames.items()}
+        """Return a copy whose sections and references use the new names. `renames` maps old table names to new."""
+        new_names = {literal(old): literal(new) for old, new in renames.items()}
         tables = {
-            now.get(name, name): _with_parents(each, lambda parent: now.get(parent, parent))
+            new_names.get(name, name): _map_parents(each, lambda parent: new_names.get(parent, parent))
             for name, each in self.tables.items()
-            if name in now or name not in now.values()
+            if name in new_names or name not in new_names.values()  # a renamed section replaces the one at its new name
         }
         return replace(self, tables=tables)
 
     @cached_property
-    def _resolved(self) -> dict[str, TableProfile]:
+    def _table_cache(self) -> dict[str, TableProfile]:
         return {}
 
 
@@ -162,30 +165,34 @@ def literal(name: str) -> str:
 
 
 def split_pattern(pattern: str) -> list[str]:
-    """Return the texts around a pattern's wildcards."""
+    """Split a pattern at each wildcard `*`. A doubled `**` is a literal asterisk, and does not split."""
     return [part.replace("\0", ANY) for part in pattern.replace(2 * ANY, "\0").split(ANY)]
 
 
 def match(pattern: str, name: str) -> str | None:
-    """Return what the one wildcard of a pattern stands for in a name, or None if the name does not match."""
-    start, *ends = split_pattern(pattern)
-    rest = name[len(start) :]
-    if not (name.startswith(start) and (rest.endswith(ends[-1]) if ends else not rest)):
-        return None
-    return rest.removesuffix(ends[-1]) if ends else ""
+    """Return the text that the wildcard matches, such as `7` for `log_*` and `log_7`, or None for no match."""
+    prefix, *suffixes = split_pattern(pattern)
+    if not suffixes:  # no wildcard
+        return "" if name == prefix else None
+    rest = name[len(prefix) :]
+    return rest.removesuffix(suffixes[-1]) if name.startswith(prefix) and rest.endswith(suffixes[-1]) else None
 
 
-def _filled(section: TableProfile, text: str) -> TableProfile:
-    """Let a wildcard in a parent's name stand for the same text as in the child's."""
-    return _with_parents(section, lambda parent: text.join(split_pattern(parent)))
+def _expand_parent_wildcards(section: TableProfile, text: str) -> TableProfile:
+    """Put `text` for the wildcard in referenced tables, so that `link_7` refers to `item_7`, not `item_*`."""
+    return _map_parents(section, lambda parent: text.join(split_pattern(parent)))
 
 
-def _with_parents(section: TableProfile, rename: Callable[[str], str]) -> TableProfile:
+def _map_parents(section: TableProfile, rename: Callable[[str], str]) -> TableProfile:
+    """Apply `rename` to every table that the section's columns refer to. A column names one table or several."""
     renamed = {k: rename(v) if isinstance(v, str) else tuple(map(rename, v)) for k, v in section.references.items()}
     return replace(section, references=renamed)
 
 
 def parents_of(section: TableProfile) -> list[tuple[str, str]]:
     """Return each column of `references` with each table that it may refer to."""
-    stated = section.references.items()
-    return [(name, parent) for name, each in stated for parent in ([each] if isinstance(each, str) else each) if parent]
+    pairs = []
+    for column, stated in section.references.items():
+        parents = [stated] if isinstance(stated, str) else stated
+        pairs += [(column, parent) for parent in parents if parent]  # "" says that the column is no reference
+    return pairs

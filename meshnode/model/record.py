@@ -112,94 +112,94 @@ class Record(msgspec.Struct, frozen=True):
         return issued if isinstance(issued, Hlc) else Hlc(issued, 0)
 
 
-def _bytes(value: Any, length: int, what: str) -> bytes:
+def _require_bytes(value: Any, length: int, what: str) -> bytes:
     if type(value) is not bytes or len(value) != length:
         raise MalformedError(f"{what} must be a byte string of {length} bytes")
     return value
 
 
-def _unsigned(value: Any, most: int, what: str) -> int:
+def _require_unsigned(value: Any, most: int, what: str) -> int:
     if type(value) is not int or not 0 <= value <= most:
         raise MalformedError(f"{what} must be an unsigned integer of at most {most}")
     return value
 
 
-def _text(value: Any, what: str) -> str:
+def _require_text(value: Any, what: str) -> str:
     if type(value) is not str:
         raise MalformedError(f"{what} must be text")
     return value
 
 
-def _hlc(value: Any, what: str) -> Hlc:
+def _parse_hlc(value: Any, what: str) -> Hlc:
     if type(value) is not list or len(value) != 2:
         raise MalformedError(f"{what} must be a pair of physical and logical time")
-    return Hlc(_unsigned(value[0], U64_MAX, what), _unsigned(value[1], U64_MAX, what))
+    return Hlc(_require_unsigned(value[0], U64_MAX, what), _require_unsigned(value[1], U64_MAX, what))
 
 
-def _vouch(fields: dict[str, Any]) -> Vouch:
+def _parse_vouch(fields: dict[str, Any]) -> Vouch:
     return Vouch(
-        _bytes(fields["site"], SITE_BYTES, "site"),
-        _bytes(fields["public_key"], PUBLIC_KEY_BYTES, "public_key"),
-        _text(fields["name"], "name"),
-        _hlc(fields["issued"], "issued"),
+        _require_bytes(fields["site"], SITE_BYTES, "site"),
+        _require_bytes(fields["public_key"], PUBLIC_KEY_BYTES, "public_key"),
+        _require_text(fields["name"], "name"),
+        _parse_hlc(fields["issued"], "issued"),
     )
 
 
-def _role(fields: dict[str, Any]) -> Role:
-    role = _text(fields["role"], "role")
+def _parse_role(fields: dict[str, Any]) -> Role:
+    role = _require_text(fields["role"], "role")
     if role not in ROLES:
         raise MalformedError("role must be authority, member or reader")
-    return Role(_bytes(fields["site"], SITE_BYTES, "site"), role, _hlc(fields["issued"], "issued"))
+    return Role(_require_bytes(fields["site"], SITE_BYTES, "site"), role, _parse_hlc(fields["issued"], "issued"))
 
 
-def _retirement(fields: dict[str, Any]) -> Retirement:
+def _parse_retirement(fields: dict[str, Any]) -> Retirement:
     honours = fields["honours"]
     if type(honours) is not list:
         raise MalformedError("honours must be an array of record ids")
     return Retirement(
-        _bytes(fields["site"], SITE_BYTES, "site"),
-        _hlc(fields["cutoff"], "cutoff"),
-        tuple(_bytes(each, DIGEST_BYTES, "an entry of honours") for each in honours),
-        _hlc(fields["issued"], "issued"),
+        _require_bytes(fields["site"], SITE_BYTES, "site"),
+        _parse_hlc(fields["cutoff"], "cutoff"),
+        tuple(_require_bytes(each, DIGEST_BYTES, "an entry of honours") for each in honours),
+        _parse_hlc(fields["issued"], "issued"),
     )
 
 
-def _void(fields: dict[str, Any]) -> Void:
-    first, last, logical = (_unsigned(fields[name], U64_MAX, name) for name in ("first", "last", "logical"))
-    issued = _hlc(fields["issued"], "issued")
+def _parse_void(fields: dict[str, Any]) -> Void:
+    first, last, logical = (_require_unsigned(fields[name], U64_MAX, name) for name in ("first", "last", "logical"))
+    issued = _parse_hlc(fields["issued"], "issued")
     if not issued.physical < first <= last:
         raise MalformedError("a void record must cover a range that starts after it was issued")
     return Void(first, last, logical, issued)
 
 
-def _binding(fields: dict[str, Any]) -> TransportBinding:
+def _parse_binding(fields: dict[str, Any]) -> TransportBinding:
     if fields["transport"] not in TRANSPORTS:
         raise MalformedError("transport must be quic or iroh")
     return TransportBinding(
         fields["transport"],
-        _bytes(fields["spki"], DIGEST_BYTES, "spki"),
-        _bytes(fields["public_key"], PUBLIC_KEY_BYTES, "public_key"),
-        _unsigned(fields["issued"], U64_MAX, "issued"),
+        _require_bytes(fields["spki"], DIGEST_BYTES, "spki"),
+        _require_bytes(fields["public_key"], PUBLIC_KEY_BYTES, "public_key"),
+        _require_unsigned(fields["issued"], U64_MAX, "issued"),
     )
 
 
-def _endpoint(fields: dict[str, Any]) -> EndpointAttestation:
-    port = _unsigned(fields["port"], PORT_MAX, "port")
+def _parse_endpoint(fields: dict[str, Any]) -> EndpointAttestation:
+    port = _require_unsigned(fields["port"], PORT_MAX, "port")
     if port == 0:
         raise MalformedError("port must not be 0")
     return EndpointAttestation(
-        port, _bytes(fields["boot"], BOOT_BYTES, "boot"), _unsigned(fields["issued"], U64_MAX, "issued")
+        port, _require_bytes(fields["boot"], BOOT_BYTES, "boot"), _require_unsigned(fields["issued"], U64_MAX, "issued")
     )
 
 
 # The field names, parser and class of each content type.
 _SHAPES: Final[dict[str, tuple[frozenset[str], Callable[[dict[str, Any]], Body], type[Body]]]] = {
-    VOUCH: (frozenset(("site", "public_key", "name", "issued")), _vouch, Vouch),
-    ROLE: (frozenset(("site", "role", "issued")), _role, Role),
-    RETIREMENT: (frozenset(("site", "cutoff", "honours", "issued")), _retirement, Retirement),
-    VOID: (frozenset(("first", "last", "logical", "issued")), _void, Void),
-    BINDING: (frozenset(("transport", "spki", "public_key", "issued")), _binding, TransportBinding),
-    ENDPOINT: (frozenset(("port", "boot", "issued")), _endpoint, EndpointAttestation),
+    VOUCH: (frozenset(("site", "public_key", "name", "issued")), _parse_vouch, Vouch),
+    ROLE: (frozenset(("site", "role", "issued")), _parse_role, Role),
+    RETIREMENT: (frozenset(("site", "cutoff", "honours", "issued")), _parse_retirement, Retirement),
+    VOID: (frozenset(("first", "last", "logical", "issued")), _parse_void, Void),
+    BINDING: (frozenset(("transport", "spki", "public_key", "issued")), _parse_binding, TransportBinding),
+    ENDPOINT: (frozenset(("port", "boot", "issued")), _parse_endpoint, EndpointAttestation),
 }
 _TYPE_OF: Final[dict[type[Body], str]] = {shape[2]: content_type for content_type, shape in _SHAPES.items()}
 
@@ -241,11 +241,9 @@ def open_record_untrusted(
 
 
 def _payload(body: Body) -> bytes:
-    fields: dict[str, Any] = {}
-    for name in _SHAPES[_TYPE_OF[type(body)]][0]:
-        value = getattr(body, name)
-        fields[name] = list(value) if isinstance(value, tuple) else value
-    return cbor.encode(fields)
+    """Encode a body as a CBOR map of its fields. The encoder takes lists, but not tuples."""
+    fields = msgspec.structs.asdict(body)
+    return cbor.encode({name: list(value) if isinstance(value, tuple) else value for name, value in fields.items()})
 
 
 def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:

@@ -29,9 +29,9 @@ from meshnode.model.schema_records import (
     SchemaBody,
     TableDefinition,
     VersionChange,
+    is_type_name,
 )
 from meshnode.model.site import SITE_BYTES, SiteKey
-from meshnode.model.type_names import is_type_name
 
 TABLE: Final = "sovm/ssp-table-v1"
 VERSION: Final = "sovm/ssp-version-v1"

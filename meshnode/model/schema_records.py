@@ -5,6 +5,7 @@ They describe their signer's tables only. A mesh's view of a table is derived fr
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -19,6 +20,10 @@ MAX_ORIGINS: Final = 256
 MAX_SQL_BYTES: Final = 64 * 1024  # for one run-time table
 MAX_REVISION: Final = 2**63 - 1
 CHECKSUM_MASK: Final = 2**48 - 1
+_TYPE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_ ]{0,63}(?:\([0-9]{1,9}(?:, ?[0-9]{1,9})?\))?\Z")
+_CONSTRAINTS: Final = frozenset(
+    ("AS", "CHECK", "COLLATE", "CONSTRAINT", "DEFAULT", "GENERATED", "NOT", "NULL", "PRIMARY", "REFERENCES", "UNIQUE")
+)
 
 
 class MergeRule(StrEnum):
@@ -172,3 +177,8 @@ class Published(NamedTuple, Generic[B]):
 
     site: bytes
     body: B
+
+
+def is_type_name(declared: str) -> bool:
+    """Return whether text is empty or a plain SQLite type, and so is safe in a CREATE TABLE statement."""
+    return not declared or (_TYPE.match(declared) is not None and _CONSTRAINTS.isdisjoint(declared.upper().split()))

@@ -20,7 +20,7 @@ def _parse_pattern(pattern: object) -> tuple[str, str, bool]:
     if type(pattern) is not str:
         raise ProtocolError("a scope pattern must be text")
     excludes = pattern.startswith("!")
-    schema, dot, table = pattern[excludes:].partition(".")
+    schema, dot, table = pattern.removeprefix("!").partition(".")
     if not dot:
         raise ProtocolError("a scope pattern must be schema.table, where each part is an exact name or *")
     for part in (schema, table):
@@ -77,6 +77,7 @@ def added_patterns(before: Scope, after: Scope) -> list[tuple[str, str]]:
 
 
 def _covers(wide: tuple[str, str], narrow: tuple[str, str]) -> bool:
+    """Return whether the (schema, table) pattern `wide` matches everything that `narrow` does."""
     return all(one in (WILDCARD, other) for one, other in zip(wide, narrow, strict=True))
 
 

@@ -36,7 +36,10 @@ def parent_name(columns: Sequence[str]) -> str:
 
 
 def lost_name(column: str) -> str:
-    """Return the name of the cell that carries a value which had lost before it was signed (profile §27.1)."""
+    """Return the name of the cell for a write that a later one beat before it was signed (profile §27.1).
+
+    Such a cell does not set the column. It only carries the value, so that it can be listed in a conflict.
+    """
     return column + _LOST
 
 

@@ -16,12 +16,11 @@ from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import ClosedError
 from meshnode.home.directory import Home
 from meshnode.home.lock import LOCK_WAIT_S
-from meshnode.node.blocking_methods import blocking, blocking_stream
 from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver, Subscription
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
-from meshnode.node.threaded import BlockingIterator, ErrorCallback
+from meshnode.node.threaded import BlockingIterator, ErrorCallback, blocking, blocking_stream
 from meshnode.runtime.storage import Storage
 from meshnode.util.loop_thread import LoopThread
 
@@ -92,11 +91,11 @@ class BlockingNode(BlockingTables[Node]):
     def collecting(self) -> Iterator[None]:
         """Reject direct writes by the current thread for the duration of a block, as `transaction` does."""
         self._check_no_transaction()
-        self._collecting.add(threading.get_ident())
+        self._threads_in_transaction.add(threading.get_ident())
         try:
             yield
         finally:
-            self._collecting.discard(threading.get_ident())
+            self._threads_in_transaction.discard(threading.get_ident())
 
     def changes(self, *, since: int | None = None, table: str | None = None) -> BlockingIterator[ChangeView]:
         """Iterate over the changes after the sequence number `since`, or from now on, waiting for each."""

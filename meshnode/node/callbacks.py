@@ -89,6 +89,7 @@ class Subscription(Generic[T]):
                 await items.aclose()  # type: ignore[attr-defined]
 
     async def _dispatch(self, loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
+        """Run a call on the application's thread, and wait until it has returned."""
         done = asyncio.Event()
 
         def run() -> None:

@@ -90,6 +90,7 @@ class LocalNode(Operations, TableAccess):
         await self._services.tables.set_indexes(name, indexes)
 
     async def _capture_sql_writes(self, schema: str, table: str) -> None:
+        """Sign the pending SQL writes that an application has made to an adopted table, so that a read sees them."""
         await self._runtime.files.flush_tables([(schema, table)])
 
     def refuse_ended(self) -> None:
@@ -97,9 +98,11 @@ class LocalNode(Operations, TableAccess):
         self._runtime.check_open()
 
     def _paused(self) -> AbstractAsyncContextManager[None]:
+        """Return a context in which the network and background tasks are stopped. This class has neither."""
         return nullcontext()
 
     async def _query_files(self) -> list[DatabaseFile]:
+        """Update adopted files, and return the databases for SQL queries: the application's, then the node's."""
         await self._runtime.files.flush()
         file = await self._runtime.files.primary_file()
         return [self.storage.file] if file is None else [file, self.storage.file]
@@ -118,20 +121,20 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
     Opening for writing raises IdentityError if the identity was moved to another device, unless `taking_back` is set.
     """
     if writing:
-        finish_renewal(home)
-    if writing and not taking_back:
-        check_not_moved(home)
+        finish_renewal(home)  # in case `identity renew` was interrupted
+        if not taking_back:
+            check_not_moved(home)
     key = home.site_key() if writing else None
     storage = await asyncio.to_thread(open_storage, home, key)
     try:
         node = LocalNode(home, storage)
-        if writing:
+        if writing:  # the startup steps of a running node that writes depend on
             await maintenance.finish_erasure(storage)
             await storage.transact(ancestry_periods.announce)
             await node._services.start_adoption()
             node._services.definitions.attach()
         yield node
-        if writing and storage.engine.context.pending.merges:
+        if writing and storage.engine.context.pending.merges:  # no background task will write the merged values
             await node._runtime.finish_merges()
         await node._runtime.files.flush(math.inf)  # show what the command received
     finally:
@@ -141,7 +144,7 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
 def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False) -> Storage:
     """Open the home's database, read-only without `key`. A writer first moves it out of an adopted file."""
     if key is not None:
-        finish_merge(home, key)
+        finish_merge(home, key)  # in case a move into another mesh was interrupted
     if key is not None and _is_in_adopted_file(database_of(home, key)):
         from meshnode.features.adoption.store_move import move_store_out
 
@@ -150,6 +153,7 @@ def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bo
 
 
 def _is_in_adopted_file(file: DatabaseFile) -> bool:
+    """Return whether the node's own tables are inside an application's file, where earlier releases kept them."""
     with suppress(MeshError), closing(file.reader()) as reader, reader.snapshot() as tx:  # opening reports the error
         return adopted_files.has_old_adoption(tx)
     return False

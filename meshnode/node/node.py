@@ -6,20 +6,21 @@ import asyncio
 import gc
 import os
 import platform
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from msgspec.structs import replace
 
+from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.publish_guard import may_publish
-from meshnode.errors import CloseCode, ClosedError, UsageError
+from meshnode.errors import CloseCode, ClosedError, ConfigError, UsageError
 from meshnode.features.backup.backup import backup
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -39,7 +40,6 @@ from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, ho
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import SiteKey
-from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, use_database
 from meshnode.runtime.bootstrap import create_mesh
@@ -158,7 +158,7 @@ class Node(LocalNode):
 
     async def close(self) -> None:
         """Close peer connections and finish pending writes. Idempotent."""
-        self._entered = True
+        self._entered = True  # so that it cannot be started later
         await self._shutdown()
 
     async def wait_closed(self) -> None:
@@ -190,7 +190,8 @@ class Node(LocalNode):
             return await self._services.integrity.check()
         in_place = partial(self._services.integrity.repair_in_place, self._reconnect)
         holder = holder_of(self.home.lock_path)
-        if holder is None or holder.verb != "up":
+        is_embedded = holder is None or holder.verb != "up"
+        if is_embedded:
             return await in_place()
         from meshnode.features.integrity.repair_service import repair_running
 
@@ -224,6 +225,7 @@ class Node(LocalNode):
         return self._services.loading_handler(operation)
 
     async def _join(self) -> None:
+        """Make a new home a member of the invite's mesh. Of this run's overrides, pairing needs only the network's."""
         from meshnode.features.pairing.invite_join import join  # needed only for the first start
 
         config = self._options.settings_of(self.home) or self.home.config
@@ -238,11 +240,13 @@ class Node(LocalNode):
         await join(home, self._options.invite, name=name)
 
     async def _merge_if_invited(self) -> None:
+        """Move an existing home and its rows into the invite's mesh, unless it already belongs to it."""
         invite = self._options.invite
         if invite and parse_invite_untrusted(invite).mesh_id != self._mesh.settings.mesh_id:
             await self.join(invite)
 
     async def _create_mesh(self) -> None:
+        """Create a mesh in a new home, unless an interrupted join is pending there."""
         self.home.refuse_joining()
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
         given = self._options.settings_of(self.home)
@@ -251,6 +255,7 @@ class Node(LocalNode):
         )
 
     def _prepare_home(self) -> SiteKey:
+        """Finish an interrupted identity renewal, check that this home may run, and return its key. Blocks on disk."""
         use_database(self.home, self._options.database)
         self._runtime.home = self.home.reloaded()
         finish_renewal(self.home)
@@ -259,6 +264,7 @@ class Node(LocalNode):
         return self.home.site_key()
 
     async def _open(self) -> None:
+        """Load the key and settings, open the database and start. A new home first gets a mesh of its own."""
         if not self.home.founded:
             await self._create_mesh()
         # A passphrase prompt must stay on the thread that has the terminal.
@@ -320,6 +326,7 @@ class Node(LocalNode):
             self._tasks.append(self._folder.task)
 
     async def _shutdown(self) -> None:
+        """Stop everything and release the home's lock, after any repair in progress. Idempotent."""
         try:
             await self._servers.aclose()  # first, so that requests in progress can finish
             if self._folder is not None:
@@ -337,7 +344,7 @@ class Node(LocalNode):
         await cancel_and_wait(*self._tasks)
         await self._disconnect()
         if self._runtime.opened_storage is not None:
-            self._runtime.opened_storage.changed.ring()
+            self._runtime.opened_storage.changed.ring()  # wakes subscribers, so that they notice the close
             await self._runtime.opened_storage.close()
 
     @asynccontextmanager
@@ -392,6 +399,7 @@ class Node(LocalNode):
             await network.stop(CloseCode.SHUTTING_DOWN, "shutting down")
 
     async def _may_publish(self) -> bool:
+        """Return whether this node may send changes. It may not if its database could be a copy (profile §8.8)."""
         incarnation = self.home.incarnation()
         return await self.storage.read(lambda tx: may_publish(tx, incarnation))
 
@@ -406,3 +414,23 @@ def create_network(settings: NetworkSettings, runtime: Runtime) -> Network:
     return Network(
         settings, storage, pairing=InviteListener(settings, storage), comparisons=ComparisonCoordinator(runtime)
     )
+
+
+@asynccontextmanager
+async def serve_control(node: Operations, home: Home, config: Config) -> AsyncIterator[None]:
+    """Serve commands and the dashboard inside the block, as `meshnode up` does."""
+    serve_node = await asyncio.to_thread(_import_server)  # keeps the application's event loop responsive
+    async with serve_node(node, home, config):
+        yield
+
+
+def _import_server() -> Callable[[Operations, Home, Config], AbstractAsyncContextManager[None]]:
+    """Import the control server, which is slow to load and which a frozen application may lack."""
+    try:
+        from meshnode.control.server import serve_node
+    except ModuleNotFoundError as error:
+        raise ConfigError(
+            f"`control=True` needs the module {error.name}: "
+            "with PyInstaller, add `--hidden-import meshnode.control.server`"
+        ) from error
+    return serve_node

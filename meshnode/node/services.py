@@ -86,7 +86,7 @@ class Services:
         return getattr(getattr(self, operation.service), operation.name)
 
     def loading_handler(self, operation: Operation) -> Any:
-        """Return `handler`, or a function that loads the service first."""
+        """Return an operation's method, wrapped so that the first use of its service imports it on a thread."""
         if self._is_built(operation.service):
             return self.handler(operation)
 

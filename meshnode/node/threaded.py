@@ -7,8 +7,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import wraps
 from types import TracebackType
-from typing import Any, Generic, Self, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.errors import ClosedError, MeshError, UsageError
@@ -25,25 +26,29 @@ N = TypeVar("N", bound=AccessHost)
 
 ErrorCallback: TypeAlias = Callable[[MeshError], object]
 """Called with the error that ended a subscription."""
+P = ParamSpec("P")
+
+# These would bypass the calling thread's transaction, which the node's own check, by task, cannot see.
+_ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "import_table", "write_rows", "revert"})
 
 
 class Threaded(Generic[N]):
     """A blocking interface to a node or attached app that runs on its own thread."""
 
     def __init__(self, node: N, loop: LoopThread, deliver: Deliver | None) -> None:
-        self._own: ThreadPoolExecutor | None = None
+        self._callback_executor: ThreadPoolExecutor | None = None
         if deliver is None:
-            deliver = self._own = ThreadPoolExecutor(1, thread_name_prefix="meshnode-callbacks")
+            deliver = self._callback_executor = ThreadPoolExecutor(1, thread_name_prefix="meshnode-callbacks")
         self._node = node
         self._loop = loop
         self._deliver = make_dispatcher(deliver)
-        self._collecting: set[int] = set()  # threads inside a transaction block
+        self._threads_in_transaction: set[int] = set()  # threads inside a transaction block
 
     def close(self) -> None:
         """Shut down, ending pending calls, iterators and subscriptions. Idempotent."""
         self._loop.close()
-        if self._own is not None:
-            self._own.shutdown(wait=False, cancel_futures=True)
+        if self._callback_executor is not None:
+            self._callback_executor.shutdown(wait=False, cancel_futures=True)
 
     def __enter__(self) -> Self:
         self._loop.check_open()
@@ -118,16 +123,16 @@ class Threaded(Generic[N]):
         """
         self._check_no_transaction()
         here, transaction = threading.get_ident(), Transaction()
-        self._collecting.add(here)
+        self._threads_in_transaction.add(here)
         try:
             yield transaction
         finally:
-            self._collecting.discard(here)
+            self._threads_in_transaction.discard(here)
             writes = transaction.end()
         transaction.wrote(self.run(lambda node: node.write_rows(writes)))
 
     def _check_no_transaction(self) -> None:
-        if threading.get_ident() in self._collecting:
+        if threading.get_ident() in self._threads_in_transaction:
             raise UsageError("cannot write directly inside a transaction; use the object returned by `transaction()`")
 
 
@@ -210,3 +215,29 @@ class BlockingIterator(Iterator[T], Generic[T]):
         source: Any = self._source
         with suppress(RuntimeError):  # the generator is still being cancelled
             await source.aclose()
+
+
+def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Threaded[Any], P], T]:
+    """Return a method that runs a coroutine method on the node's thread and waits for its result."""
+
+    @wraps(method)
+    def call(self: Threaded[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        if method.__name__ in _ROW_WRITES:
+            self._check_no_transaction()
+        return self.run(lambda node: method(node, *args, **kwargs))
+
+    return call
+
+
+def blocking_stream(
+    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Threaded[Any], P], BlockingIterator[T]]:
+    """Return a method that gives a `BlockingIterator` in place of an async iterator."""
+
+    @wraps(method)
+    def stream(self: Threaded[Any], /, *args: P.args, **kwargs: P.kwargs) -> BlockingIterator[T]:
+        if method.__name__ in _ROW_WRITES:
+            self._check_no_transaction()
+        return self.follow(lambda node: method(node, *args, **kwargs))
+
+    return stream

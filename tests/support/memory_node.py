@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
-from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
 from meshnode.api.views.clock import ClockStatus
 from meshnode.api.views.common import (
@@ -63,7 +62,7 @@ from meshnode.api.views.pairing import (
 )
 from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
 from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
-from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
+from meshnode.api.views.settings import ConfigReceipt, ConfigView, PolicyName, PolicyValue, ReloadView
 from meshnode.errors import NotFoundError, PairingError, UsageError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.features.settings.service import config_view, receipt_of

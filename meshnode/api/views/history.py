@@ -67,8 +67,10 @@ class TransactionView(Struct, frozen=True, kw_only=True):
     @property
     def rest(self) -> str:
         """A line about the rows that are not listed, or an empty string."""
+        if self.count == len(self.rows):
+            return ""
         more = pluralize(self.count - len(self.rows), "more row")
-        return "" if self.count == len(self.rows) else f"and {'at least ' * (self.count == ROWS_COUNTED)}{more}"
+        return f"and at least {more}" if self.count == ROWS_COUNTED else f"and {more}"  # counting stops at that limit
 
 
 class ActivityPage(Struct, frozen=True, kw_only=True):

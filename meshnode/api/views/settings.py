@@ -2,11 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, Literal, TypeAlias
 
 import msgspec
 
 from meshnode.api.views.common import View
+
+PolicyName: TypeAlias = Literal[
+    "scope",
+    "replicate_raw_ingress",
+    "replay_budget_days",
+    "announce_on_untrusted_wifi",
+    "trusted_ssids",
+    "announce_on_unknown_networks",
+    "announce_on_wired_networks",
+]
+PolicyValue: TypeAlias = bool | int | Sequence[str]
 
 
 class SettingView(View, frozen=True, kw_only=True):

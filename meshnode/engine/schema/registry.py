@@ -15,8 +15,8 @@ from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUM
 from meshnode.model.event import is_reserved
 from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
+from meshnode.model.schema_records import is_type_name as is_type_name
 from meshnode.model.tokens import is_internal
-from meshnode.model.type_names import is_type_name as is_type_name
 from meshnode.model.verdict import key_mismatch_message
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log, held, watermarks

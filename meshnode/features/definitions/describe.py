@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.model.schema_records import ColumnDefinition, TableDefinition
-from meshnode.model.type_names import is_type_name
+from meshnode.model.schema_records import ColumnDefinition, TableDefinition, is_type_name
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.affinity import affinity_of

@@ -6,9 +6,8 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.common import PolicyView
-from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView
+from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, PolicyName, PolicyValue, ReloadView
 from meshnode.errors import ConfigError, NotFoundError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.home.config import POLICY, SETTINGS, Config, policy_of
