@@ -58,7 +58,7 @@ class BlobExchange:
         self._changed = ChangeNotifier()
         self._fetchers: list[BlobFetcher] = []
         self._downloading: set[Blob] = set()
-        self._sourceless: dict[Blob, float] = {}  # since this time of the event loop
+        self._no_source_since: dict[Blob, float] = {}  # since this time of the event loop
 
     def start(self) -> None:
         """Start watching for changed and unavailable blobs."""
@@ -76,9 +76,9 @@ class BlobExchange:
         """
         link.allow_streams(FEATURE_BLOBS in offered.features)
         pacer = Pacer(self._storage.changed, lambda: not (sends_rows() or self._storage.jobs_waiting()[0]))
-        self._tasks.spawn(self._run(link, offered, pacer, peer_links))
+        self._tasks.spawn(self._run_link(link, offered, pacer, peer_links))
 
-    async def _run(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
+    async def _run_link(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
         """Serve a peer's blob requests until it disconnects, while fetching from it and asking what it has."""
         tasks = BackgroundTasks()
         fetching = Requester(link, pacer)
@@ -88,8 +88,8 @@ class BlobExchange:
         self._fetchers.append(fetcher)
         if FEATURE_BLOBS in offered.features:
             confirm = partial(confirm_blobs, self._storage, link.site, offered, confirming)
-            tasks.spawn(self._repeat(partial(_recovering, link, fetching, fetcher.round)))
-            tasks.spawn(self._repeat(partial(_recovering, link, confirming, confirm)))
+            tasks.spawn(self._repeat(partial(_run_with_recovery, link, fetching, fetcher.round)))
+            tasks.spawn(self._repeat(partial(_run_with_recovery, link, confirming, confirm)))
         else:
             tasks.spawn(self._warn_unsupported(link.site, offered))
         try:
@@ -113,7 +113,7 @@ class BlobExchange:
             await asyncio.sleep(FIRST_RETRY_S)  # lets changes accumulate
             with suppress(TimeoutError):
                 async with asyncio.timeout(retry_s if unfinished else None):
-                    await self._changed_from(version)
+                    await self._wait_for_change(version)
             retry_s = min(retry_s * _RETRY_GROWTH, LONGEST_RETRY_S) if version == self._version() else FIRST_RETRY_S
 
     def _version(self) -> tuple[int, int]:
@@ -124,7 +124,7 @@ class BlobExchange:
     def _differs_from(self, version: tuple[int, int]) -> bool:
         return self._version() != version
 
-    async def _changed_from(self, version: tuple[int, int]) -> None:
+    async def _wait_for_change(self, version: tuple[int, int]) -> None:
         await self._changed.until(partial(self._differs_from, version))
 
     async def _watch(self) -> None:
@@ -140,12 +140,12 @@ class BlobExchange:
         await self._mark_lost([each for each in wanted if each.problem])
         not_yet_marked = [each.blob for each in wanted if each.problem is not Problem.UNAVAILABLE]
         now = asyncio.get_running_loop().time()
-        self._sourceless = {
-            blob: self._sourceless.get(blob, now)
+        self._no_source_since = {
+            blob: self._no_source_since.get(blob, now)
             for blob in not_yet_marked
             if not any(blob in fetcher.available for fetcher in self._fetchers)
         }
-        if overdue := [blob for blob, since in self._sourceless.items() if now - since >= UNAVAILABLE_AFTER_S]:
+        if overdue := [blob for blob, since in self._no_source_since.items() if now - since >= UNAVAILABLE_AFTER_S]:
             await self._storage.transact(lambda _context, tx: content.set_problem(tx, overdue, Problem.UNAVAILABLE))
         return bool(wanted)
 
@@ -164,10 +164,10 @@ class BlobExchange:
         if len(lacks) < len(self._fetchers):
             return Holding.NONE
         context = self._storage.engine.context
-        sites = {context.site, *(site for peer, lack in lacks for site in (peer, *lack.sites))}
-        is_nowhere = any(lack.everyone for peer, lack in lacks if peer != asker) or all(
-            each.site in sites for each in context.membership.members() if each.cutoff is None
-        )
+        lacking_sites = {context.site, *(site for peer, lack in lacks for site in (peer, *lack.sites))}
+        members = (each.site for each in context.membership.members() if each.cutoff is None)
+        peer_says_all_lack = any(lack.everyone for peer, lack in lacks if peer != asker)
+        is_nowhere = peer_says_all_lack or lacking_sites.issuperset(members)
         return Holding.PEERS_LACK | Holding.ALL_LACK if is_nowhere else Holding.PEERS_LACK
 
     async def _warn_unsupported(self, peer: bytes, offered: PeerFilter) -> None:
@@ -176,7 +176,7 @@ class BlobExchange:
             version = self._version()
             if await self._storage.read(lambda tx: unconfirmed(tx, None, offered, wall_ms())):
                 break
-            await self._changed_from(version)
+            await self._wait_for_change(version)
         text = (
             "this device runs a release without large values and attachments, so it shows an earlier value or NULL "
             "in their place: upgrade it, and they will arrive"
@@ -191,7 +191,7 @@ def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
         tx.blobs_touched = True
 
 
-async def _recovering(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:
+async def _run_with_recovery(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:
     """Run `work`. After a failure, start again on a new stream, or close the link if the peer broke the protocol."""
     try:
         return await work()
@@ -209,18 +209,20 @@ async def confirm_blobs(storage: Storage, peer: bytes, offered: PeerFilter, requ
 
     `wait` needs the answers, because it must not return while the peer still depends on this node for content.
     """
-    asked, remaining = await storage.read(lambda tx: _delivered(tx, peer, offered))
+    asked, remaining = await storage.read(lambda tx: _confirmable_blobs(tx, peer, offered))
     done: set[Outgoing] = set()
     for start in range(0, len(asked), BLOBS_PER_QUESTION):
         page = asked[start : start + BLOBS_PER_QUESTION]
         answers = await requester.ask([each.stored.blob for each in page])
         done.update(each for each, holding in zip(page, answers, strict=True) if Holding.NEEDS not in holding)
     if done:
-        remaining -= await storage.transact(lambda context, tx: _record(context, tx, peer, offered, done), peer)
+        remaining -= await storage.transact(
+            lambda context, tx: _record_confirmations(context, tx, peer, offered, done), peer
+        )
     return remaining > 0
 
 
-def _delivered(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing], int]:
+def _confirmable_blobs(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing], int]:
     """Return the unconfirmed blobs whose events the peer has acknowledged, and the number of all unconfirmed ones.
 
     Until it has the event, a peer cannot know that it needs the blob.
@@ -232,8 +234,11 @@ def _delivered(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing]
     return [each for each in blobs if delivery.has(each.position, each.author_no, each.table_no)], len(blobs)
 
 
-def _record(context: Context, tx: Tx, peer: bytes, offered: PeerFilter, done: set[Outgoing]) -> int:
-    """Record and count the answers, except for blobs with an event that has become due since the question."""
-    unchanged = done.intersection(_delivered(tx, peer, offered)[0])
+def _record_confirmations(context: Context, tx: Tx, peer: bytes, offered: PeerFilter, done: set[Outgoing]) -> int:
+    """Record that a peer no longer needs these blobs, and return how many were recorded.
+
+    A blob is skipped if a newer event has referred to it since the question, because the peer may need it for that one.
+    """
+    unchanged = done.intersection(_confirmable_blobs(tx, peer, offered)[0])
     holders.add(tx, context.sites.number(tx, peer), (each.stored.no for each in unchanged))
     return len(unchanged)

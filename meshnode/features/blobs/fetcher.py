@@ -34,14 +34,14 @@ class Lack(NamedTuple):
 
 
 class BlobFetcher:
-    """Fetches from one peer. `claimed` has the blobs that any fetcher is downloading, so that each arrives once."""
+    """Fetches from one peer. `downloading` has the blobs that any fetcher is downloading, so that each arrives once."""
 
     def __init__(
         self,
         storage: Storage,
         peer: bytes,
         requester: Requester,
-        claimed: set[Blob],
+        downloading: set[Blob],
         peer_links: Callable[[], frozenset[bytes]],
     ) -> None:
         self.available: set[Blob] = set()
@@ -51,10 +51,10 @@ class BlobFetcher:
         self._storage = storage
         self.peer = peer
         self._requester = requester
-        self._downloading = claimed
+        self._downloading = downloading
         self._peer_links = peer_links
         self._distrusted: dict[Blob, float] = {}  # until this time of the event loop
-        self._planned = (0, 0.0)  # the store's `blob_changes` and the time when the round began
+        self._round_start = (0, 0.0)  # the store's `blob_changes` and the time when the round began
         self._stored_any = False
         self._reserved: frozenset[int] = frozenset()  # the blobs that get quota first, by number
         self._writing = asyncio.Lock()  # one job at a time in the writer's queue, so that a row waits for only one
@@ -62,7 +62,7 @@ class BlobFetcher:
     async def round(self) -> bool:
         """Download what the peer has. Return whether any blobs were wanted."""
         now = asyncio.get_running_loop().time()
-        self._planned = (self._storage.engine.context.blob_changes, now)
+        self._round_start = (self._storage.engine.context.blob_changes, now)
         self._stored_any = False
         self._distrusted = {blob: until for blob, until in self._distrusted.items() if until > now}
         wanted, self._reserved = await self._storage.read(_plan)
@@ -71,27 +71,30 @@ class BlobFetcher:
         self.lacking = {blob: self.lacking[blob] for blob in candidates if blob in self.lacking}
         for start in range(0, len(candidates), BLOBS_PER_QUESTION):
             page = candidates[start : start + BLOBS_PER_QUESTION]
-            links = self._peer_links()  # read first, because the answer says nothing of a later connection
-            answers = list(zip(page, await self._requester.ask(page), strict=True))
-            served = [blob for blob, holding in answers if Holding.SERVES in holding]
-            self.available = self.available.difference(page).union(served)
-            for blob, holding in answers:
-                if Holding.SERVES in holding:
-                    self.lacking.pop(blob, None)
-                else:
-                    self.lacking[blob] = Lack(
-                        links if Holding.PEERS_LACK in holding else (), Holding.ALL_LACK in holding
-                    )
-            for blob in served:
-                if self._is_outdated():
+            for blob in await self._ask_availability(page):
+                if self._should_replan():
                     return True
                 if blob not in self._downloading:  # otherwise it is being downloaded from another peer
                     await self._download(blob, wanted[blob])
         return bool(wanted)
 
-    def _is_outdated(self) -> bool:
+    async def _ask_availability(self, blobs: list[Blob]) -> list[Blob]:
+        """Ask the peer about blobs, update `available` and `lacking`, and return those that it can supply."""
+        links = self._peer_links()  # read first, because the answer says nothing of a later connection
+        served = []
+        for blob, holding in zip(blobs, await self._requester.ask(blobs), strict=True):
+            if Holding.SERVES in holding:
+                served.append(blob)
+                self.lacking.pop(blob, None)
+            else:
+                also_lacking = links if Holding.PEERS_LACK in holding else ()
+                self.lacking[blob] = Lack(also_lacking, everyone=Holding.ALL_LACK in holding)
+        self.available = self.available.difference(blobs).union(served)
+        return served
+
+    def _should_replan(self) -> bool:
         """Return whether to plan again. A round must store something first, or constant changes would starve it."""
-        changes, begun = self._planned
+        changes, begun = self._round_start
         changed = self._stored_any and changes != self._storage.engine.context.blob_changes
         return changed and asyncio.get_running_loop().time() - begun > REPLAN_S
 
@@ -112,12 +115,13 @@ class BlobFetcher:
             self._downloading.discard(blob)
 
     async def _transfer(self, blob: Blob) -> None:
+        """Request and store a blob's missing parts. Stop between requests if a more urgent blob may have appeared."""
         context = self._storage.engine.context
         missing = await self._storage.read(partial(parts.missing_parts, context, blob=blob, reserved=self._reserved))
         storing: deque[asyncio.Future[None]] = deque()
         try:
             for start in range(0, len(missing), PARTS_PER_REQUEST):
-                if start and self._is_outdated():
+                if start and self._should_replan():
                     break
                 await self._receive(blob, missing[start : start + PARTS_PER_REQUEST], storing)
             await asyncio.gather(*storing)

@@ -22,7 +22,7 @@ _UNREFERENCED: Final = """
 
 def exists(tx: Tx, now_ms: int) -> bool:
     """Return whether `collect` has anything to do."""
-    return _next(tx, now_ms) is not None
+    return _next_unused(tx, now_ms) is not None
 
 
 def collect(tx: Tx, now_ms: int) -> bool:
@@ -30,7 +30,7 @@ def collect(tx: Tx, now_ms: int) -> bool:
 
     The blob loses its address first, so that a new reference starts afresh instead of finding it partly removed.
     """
-    number = _next(tx, now_ms)
+    number = _next_unused(tx, now_ms)
     if number is None:
         return False
     tx.execute("UPDATE meshnode_blobs SET hash = NULL, missing = 0 WHERE no = ?", (number,))
@@ -68,7 +68,7 @@ def _remove_some(tx: Tx, number: int) -> None:
         tx.execute("DELETE FROM meshnode_blobs WHERE no = ?", (number,))
 
 
-def _next(tx: Tx, now_ms: int) -> int | None:
+def _next_unused(tx: Tx, now_ms: int) -> int | None:
     """Return the number of a blob that no event, conflict or unsigned write needs, or None."""
     found = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
     for number, hash_, _, _ in found:
@@ -79,8 +79,11 @@ def _next(tx: Tx, now_ms: int) -> int | None:
     needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
     # A file that is not being captured may have a row for an attachment that no event has referred to yet.
     is_paused = any(file.state.problem for file in adopted_files.read_all(tx))
-    unused = (no for no, hash_, size, is_new in found if Blob(hash_, size) not in needed and not (is_new and is_paused))
-    return next(unused, None)
+    for number, hash_, size, kept_until_ms in found:
+        was_never_referenced = bool(kept_until_ms)
+        if Blob(hash_, size) not in needed and not (was_never_referenced and is_paused):
+            return int(number)
+    return None
 
 
 def _unsigned_attachments(tx: Tx) -> set[Blob]:

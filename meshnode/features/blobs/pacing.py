@@ -28,7 +28,10 @@ class Pacer:
     async def pause_for_rows(self) -> None:
         """Wait until the peer has acknowledged the rows, unless it is the transfer's turn."""
         now = asyncio.get_running_loop().time
-        if self._rows_delivered() or (begun := now()) < self._runs_until:
+        if self._rows_delivered():
+            return
+        begun = now()
+        if begun < self._runs_until:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(LONGEST_PAUSE_S):

@@ -37,7 +37,7 @@ class RowNeeds:
     def is_row_value(self, stored: StoredBlob) -> bool:
         """Return whether a missing blob is a row's current or waiting value."""
         return waiting_rows.wait_for(self._tx, stored.no) or any(
-            stored.blob in self._of_values(row) for row in references.rows(self._tx, stored.no)
+            stored.blob in self._blobs_of_values(row) for row in references.rows(self._tx, stored.no)
         )
 
     @cached_property
@@ -46,7 +46,7 @@ class RowNeeds:
         rows = (row for row in self._conflicts.open_rows() if references.of_row_exist(self._tx, *row, missing=True))
         return {row: self._conflicts.blobs(row) for row in rows}
 
-    def _of_values(self, row: RowId) -> set[Blob]:
+    def _blobs_of_values(self, row: RowId) -> set[Blob]:
         """Return the blobs of a row's current and waiting values.
 
         A local write does not rule out a waiting value, because the two conflict once the row is merged.

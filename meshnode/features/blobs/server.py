@@ -24,9 +24,9 @@ class BlobServer:
     """Serves one peer. Scope and policy are applied to every part, so a change also stops a transfer in progress."""
 
     def __init__(
-        self, storage: Storage, link: Link, offered: PeerFilter, pacer: Pacer, sought: Callable[[Blob], Holding]
+        self, storage: Storage, link: Link, offered: PeerFilter, pacer: Pacer, who_lacks: Callable[[Blob], Holding]
     ) -> None:
-        self._who_lacks = sought  # where this node has looked for a blob in vain
+        self._who_lacks = who_lacks  # whether all of this node's peers, or all members, lack a blob
         self._storage = storage
         self._link = link
         self._offered = offered
@@ -53,12 +53,13 @@ class BlobServer:
             self._link.close(error.code, str(error))
 
     async def _holdings(self, request: Ask) -> bytes:
-        stored = await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._allowed(tx)))
+        """Return one byte of flags per blob: whether this node serves or needs it, and who else lacks it."""
+        stored = await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._table_filter(tx)))
         return bytes(flags | self._who_lacks(blob) for blob, flags in zip(request.blobs, stored, strict=True))
 
     async def _send_parts(self, stream: SideStream, request: Get) -> None:
         """Send each part while the next is read."""
-        reads = (asyncio.ensure_future(self._part(request.blob, part)) for part in request.parts)
+        reads = (asyncio.ensure_future(self._read_part(request.blob, part)) for part in request.parts)
         reading = next(reads, None)
         try:
             while reading is not None:
@@ -69,11 +70,11 @@ class BlobServer:
         finally:
             await cancel_and_wait(reading)
 
-    async def _part(self, blob: Blob, part: int) -> bytes:
+    async def _read_part(self, blob: Blob, part: int) -> bytes:
         """Return a part, or no bytes if it cannot be served. A damaged blob is discarded, to be fetched again."""
 
         def read(tx: Tx) -> bytes | None:
-            stored = outgoing.servable(tx, blob, self._allowed(tx))
+            stored = outgoing.servable(tx, blob, self._table_filter(tx))
             return b"" if stored is None else parts.read_part(tx, stored, part)
 
         data = await self._storage.read(read)
@@ -81,5 +82,5 @@ class BlobServer:
             await self._storage.transact(lambda context, tx: discard_damaged(context, tx, blob), self._link.site)
         return data or b""
 
-    def _allowed(self, tx: Tx) -> TableFilter:
+    def _table_filter(self, tx: Tx) -> TableFilter:
         return TableFilter.read(tx, self._offered, wall_ms())

@@ -59,7 +59,7 @@ class AttachmentService:
     async def fetch_attachment(
         self, attachment: Attachment, *, timeout_s: float = ATTACHMENT_WAIT_S
     ) -> AsyncIterator[AttachmentProgress]:
-        size = _blob_of(attachment).size
+        size = _validated_blob(attachment).size
         async for stored in self._download(blob_of(attachment), timeout_s):
             done = None if stored.missing else attachment
             yield AttachmentProgress(phase="downloading", bytes=size - stored.missing_bytes, size=size, attachment=done)
@@ -67,7 +67,8 @@ class AttachmentService:
     async def read_attachment(
         self, attachment: Attachment, *, offset: int = 0, timeout_s: float = ATTACHMENT_WAIT_S
     ) -> AsyncIterator[bytes]:
-        blob = _blob_of(attachment)
+        """Yield each chunk as soon as it has arrived. A chunk that is unreadable after the download means damage."""
+        blob = _validated_blob(attachment)
         if not 0 <= offset <= blob.size:
             raise UsageError(f"`offset` must be from 0 to the attachment's size, {blob.size}, not {offset}")
         number, skip = divmod(offset, BLOB_CHUNK_BYTES)
@@ -87,7 +88,7 @@ class AttachmentService:
     async def export_attachment(
         self, attachment: Attachment, file: str | Path, *, force: bool = False, timeout_s: float = ATTACHMENT_WAIT_S
     ) -> AsyncIterator[AttachmentProgress]:
-        path, size = Path(file), _blob_of(attachment).size
+        path, size = Path(file), _validated_blob(attachment).size
         await asyncio.to_thread(check_output_path, self._runtime.home, path)
         output = await asyncio.to_thread(lambda: OutputFile(path.absolute(), force=force))
         try:
@@ -101,7 +102,7 @@ class AttachmentService:
 
     async def _store(self, source: Stream, name: str, size: int) -> AsyncGenerator[AttachmentProgress]:
         self._runtime.check_open()
-        _blob_of(Attachment("0" * 64, 0, name))  # rejects an invalid name before anything is stored
+        _validated_blob(Attachment("0" * 64, 0, name))  # rejects an invalid name before anything is stored
         upload = Upload(self._runtime.storage)
         async with aclosing(upload.run(source, size)) as steps:
             async for done in steps:
@@ -113,25 +114,25 @@ class AttachmentService:
     async def _download(self, blob: Blob, timeout_s: float) -> AsyncGenerator[StoredBlob]:
         """Request a blob, and yield its state whenever more has arrived. The last state is complete."""
         loop, runtime = asyncio.get_running_loop(), self._runtime
-        missing, end = None, 0.0
+        last_missing, deadline = None, 0.0
         while True:
             runtime.check_open()
             changed = runtime.storage.changed.listen()
             stored = await runtime.storage.read(lambda tx: content.find(tx, blob))
             if stored is None:
                 raise NotFoundError("no row on this device refers to this attachment")
-            if stored.missing and missing is None:
+            if stored.missing and last_missing is None:
                 await self._request(blob)
-            if stored.missing != missing:
+            if stored.missing != last_missing:
                 yield stored
-                missing, end = stored.missing, loop.time() + timeout_s
-            elif loop.time() >= end:
+                last_missing, deadline = stored.missing, loop.time() + timeout_s
+            elif loop.time() >= deadline:
                 why = stored.problem.text or "no member is sending it"
                 raise BehindError(f"the attachment has not arrived after {timeout_s:g} s without progress: {why}")
-            if not missing:
+            if not last_missing:
                 return
             await asyncio.sleep(POLL_S)
-            await ChangeNotifier.wait(changed, end - loop.time())
+            await ChangeNotifier.wait(changed, deadline - loop.time())
 
     async def _request(self, blob: Blob) -> None:
         if not self._runtime.running:
@@ -139,7 +140,7 @@ class AttachmentService:
         await self._runtime.storage.transact(lambda _context, tx: content.request(tx, blob))
 
 
-def _blob_of(attachment: Attachment) -> Blob:
+def _validated_blob(attachment: Attachment) -> Blob:
     """Return an attachment's address. Raises UsageError if it is not valid."""
     if not isinstance(attachment, Attachment):
         raise UsageError(f"expected an Attachment, got {type(attachment).__name__}: see `Attachment.parse`")

@@ -26,17 +26,17 @@ def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool =
     """
     if tx.execute("SELECT 1 FROM meshnode_blobs WHERE missing LIMIT 1").fetchone() is None:
         return []
-    tables, chosen = replicated_tables(tx), settings.read(tx)
-    eager = [each for each in tables if on_demand or not chosen.is_on_demand(each.schema, each.name)]
-    conflicts = RowNeeds(tx).of_conflicts.values() if len(eager) < len(tables) else ()
+    tables, blob_settings = replicated_tables(tx), settings.read(tx)
+    eager_tables = [each for each in tables if on_demand or not blob_settings.is_on_demand(each.schema, each.name)]
+    conflicts = RowNeeds(tx).of_conflicts.values() if len(eager_tables) < len(tables) else ()
     in_conflicts = [stored.no for blobs in conflicts for blob in blobs if (stored := content.find(tx, blob))]
     found = tx.execute(
         "SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE missing"  # noqa: S608  # only numbers
-        + ("" if only is None else f" AND no IN ({_listed(only)})")
+        + ("" if only is None else f" AND no IN ({_sql_list(only)})")
         + f" AND EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = no"  # noqa: S608
-        f"  AND +table_no IN ({_listed([each.no for each in tables])})"
-        f"  AND (requested OR NOT attachment OR no IN ({_listed(in_conflicts)})"
-        f"   OR +table_no IN ({_listed([each.no for each in eager])})))"
+        f"  AND +table_no IN ({_sql_list([each.no for each in tables])})"
+        f"  AND (requested OR NOT attachment OR no IN ({_sql_list(in_conflicts)})"
+        f"   OR +table_no IN ({_sql_list([each.no for each in eager_tables])})))"
         " ORDER BY EXISTS (SELECT 1 FROM meshnode_waiting WHERE blob_no = no) DESC, requested DESC, no DESC"
     )
     return [StoredBlob(no, Blob(hash_, size), missing, Problem(problem)) for no, hash_, size, missing, problem in found]
@@ -53,10 +53,10 @@ def needed_blobs(tx: Tx, only: Sequence[int] | None = None) -> list[StoredBlob]:
 
     A conflict's blob counts until every member has said that it lacks the content.
     """
-    return _needed(tx, wanted_blobs(tx, only))
+    return _worth_waiting_for(tx, wanted_blobs(tx, only))
 
 
-def _needed(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
+def _worth_waiting_for(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]:
     """Return the wanted blobs that are worth waiting for.
 
     A stalled download counts only if a row or a conflict needs it, and one that no member has only if a row does.
@@ -76,7 +76,10 @@ def only_for_conflicts(tx: Tx, blobs: Sequence[StoredBlob]) -> list[Blob]:
 
 
 def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:
-    """Return the numbers of the blobs that get quota before replaced values do, if it is too small for all."""
+    """Return the numbers of the blobs that have first claim on a quota that is too small for all wanted ones.
+
+    These are the ones that a reader, a row or a conflict needs, as opposed to those that only history refers to.
+    """
     quota = settings.read(tx).quota_bytes
     if not quota or settings.used_bytes(tx) + settings.unstarted_bytes(tx, [each.no for each in wanted]) <= quota:
         return frozenset()
@@ -89,7 +92,7 @@ def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:
 def blobs_view(tx: Tx) -> BlobsView:
     """Summarize the blob store."""
     wanted = wanted_blobs(tx)
-    needed = _needed(tx, wanted)
+    needed = _worth_waiting_for(tx, wanted)
     stored = tx.execute("SELECT count(*) FROM meshnode_blobs WHERE hash NOT NULL AND NOT missing").fetchone()[0]
     return BlobsView(
         stored=stored,
@@ -98,7 +101,7 @@ def blobs_view(tx: Tx) -> BlobsView:
         missing=len(needed),
         missing_bytes=sum(each.missing_bytes for each in needed),
         waiting_rows=waiting_rows.count(tx),
-        problem=_problem(needed),
+        problem=_first_problem(needed),
         on_demand=len(wanted_blobs(tx, on_demand=True)) - len(wanted),
     )
 
@@ -107,18 +110,18 @@ def unfinished_reason(tx: Tx) -> str:
     """Return why this node's large values and attachments are not complete, or an empty string."""
     if needed := needed_blobs(tx):
         size = pluralize(sum(each.missing_bytes for each in needed), "byte")
-        problem = _problem(needed)
+        problem = _first_problem(needed)
         return f"{size} of large values or attachments have not arrived{f' ({problem})' if problem else ''}"
     return "some large values are not in their rows yet" if _rows_due(tx) else ""
 
 
 def count_awaited(tx: Tx) -> int:
-    """Count the needed blobs. The result is at least 1 until the rows show their content."""
+    """Count the needed blobs. If all have arrived but a row has yet to be updated with one, return 1."""
     return len(needed_blobs(tx)) or int(references.exist(tx) and _rows_due(tx))
 
 
 def _rows_due(tx: Tx) -> bool:
-    """Return whether the content has arrived for a row that waits, or that a rebuild withheld."""
+    """Return whether a row was held back for lack of a large value that has arrived since."""
     if waiting_rows.any_due(tx):
         return True
     for table_no in (each.no for each in TableNumbers().known(tx) if each.registered and each.no is not None):
@@ -130,9 +133,9 @@ def _rows_due(tx: Tx) -> bool:
     return False
 
 
-def _problem(blobs: Sequence[StoredBlob]) -> str:
+def _first_problem(blobs: Sequence[StoredBlob]) -> str:
     return next((each.problem.text for each in blobs if each.problem), "")
 
 
-def _listed(numbers: Sequence[int | None]) -> str:
+def _sql_list(numbers: Sequence[int | None]) -> str:
     return ", ".join(map(str, numbers))

@@ -63,7 +63,7 @@ class BundleReader:
         head: Bundle | None = None
         last, frames = b"", 0
         try:
-            for data in self._raw(self._chunk_digests.append):
+            for data in self._read_frames(self._chunk_digests.append):
                 if head is None:
                     head = decode_head_untrusted(data)
                     if head.tag != mesh_tag(mesh_id):
@@ -81,18 +81,19 @@ class BundleReader:
 
     def parts(self) -> Iterator[bytes]:
         """Yield the CBOR of each frame between header and seal. Call `check` first."""
-        before: bytes | None = None
-        pieces = iter(self._chunk_digests)
+        previous: bytes | None = None
+        verified_digests = iter(self._chunk_digests)
 
-        def compare(piece: bytes) -> None:
-            if next(pieces, None) != piece:
+        def check_unchanged(chunk_digest: bytes) -> None:
+            if next(verified_digests, None) != chunk_digest:
                 text = f"bundle {self.path.name} changed while being read and was only partly imported"
                 raise BundleError(text)
 
-        for number, data in enumerate(self._raw(compare)):
-            if number > 1 and before is not None:
-                yield before
-            before = data
+        # Stay one frame behind, so that the last one, the seal, is never yielded. Frame 0 is the header.
+        for number, data in enumerate(self._read_frames(check_unchanged)):
+            if number > 1 and previous is not None:
+                yield previous
+            previous = data
 
     def tell(self) -> int:
         """Return the number of bytes read."""
@@ -113,7 +114,7 @@ class BundleReader:
         what = "unexpected data inside or after it" if error.code is CloseCode.LIMIT else str(error)
         return self.fault(f"it is damaged ({what}); export it again")
 
-    def _raw(self, on_chunk: Callable[[bytes], None]) -> Iterator[bytes]:
+    def _read_frames(self, on_chunk: Callable[[bytes], None]) -> Iterator[bytes]:
         """Yield the frames from the start. `on_chunk` gets each chunk's hash, to detect a change between reads."""
         reader = FrameReader(FRAME_BYTES)
         try:

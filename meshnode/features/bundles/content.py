@@ -96,13 +96,14 @@ def parts_untrusted(frames: Iterable[Introduce]) -> Iterator[UnverifiedPart]:
 
 
 def finish_import(context: Context, tx: Tx, *, peer: bytes, wants: Sequence[Blob]) -> None:
-    """Record which blobs the writer still needs, and that those which this node still needs are not on their way."""
+    """Record which blobs the bundle's writer has, and mark those that are still missing here as unavailable."""
     stream = stream_of(context, tx, peer, BUNDLE_PATH)
     outbound = outbound_stream.read_outbound(tx, stream)
     sent = outgoing.unconfirmed(tx, stream.no, PeerFilter(peers.scope_of(tx, peer)), context.env.wall_ms())
     # The peer has the blobs of all events that it has acknowledged, except those that it asks for.
     holders.add(tx, stream.no, (each.stored.no for each in sent if outbound and each.position <= outbound.cursor))
     holders.remove(tx, stream.no, [stored.no for blob in wants if (stored := content.find(tx, blob))])
+    # Asking for a blob shows that the peer's release supports them.
     if wants:
         holders.set_supported(tx, stream.no, context.clock.physical, supported=True)
     content.set_problem(tx, [each.blob for each in wanted_blobs(tx) if not each.problem], content.Problem.UNAVAILABLE)

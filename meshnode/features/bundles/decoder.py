@@ -84,7 +84,7 @@ _READS: Final[Mapping[str, FieldReader]] = {
 }
 
 
-def _open(data: bytes, expected: str) -> dict[str, Any]:
+def _decode_map(data: bytes, expected: str) -> dict[str, Any]:
     try:
         cbor.check_items_untrusted(data, CONTROL_FRAME_ITEMS)
         value = cbor.decode_untrusted(data)
@@ -100,14 +100,14 @@ def decode_head_untrusted(data: bytes) -> Bundle:
     """Decode the header. It is not authenticated until the seal is verified."""
     if len(data) > HELLO_BYTES:
         raise ProtocolError(f"the header has {len(data)} bytes; the limit is {HELLO_BYTES}", CloseCode.LIMIT)
-    value = _open(data, "bundle")
+    value = _decode_map(data, "bundle")
     version = field_decoder.u64(value.pop("v", None))  # checked first: later versions may have other keys
     if version != BUNDLE_VERSION:
         raise ProtocolError(
             f"it has format {version}, but this meshnode reads {BUNDLE_VERSION}; use the same version on both devices",
             CloseCode.VERSION,
         )
-    head: Bundle = _read("bundle", value)
+    head: Bundle = _read_fields("bundle", value)
     if site_id_of(head.public_key) != head.site:
         raise ProtocolError("the writer's public key does not match its site id")
     return head
@@ -115,7 +115,7 @@ def decode_head_untrusted(data: bytes) -> Bundle:
 
 def check_seal_untrusted(data: bytes, head: Bundle, mesh_id: bytes, digest: bytes) -> None:
     """Raise ProtocolError unless the header's site signed this digest for this mesh."""
-    seal: Seal = _read("seal", _open(data, "seal"))
+    seal: Seal = _read_fields("seal", _decode_map(data, "seal"))
     try:
         envelope = cose.split_untrusted(seal.record, SEAL_TYPE)
         cose.check_signature(envelope, mesh_id, head.public_key)
@@ -132,18 +132,19 @@ def decode_part_untrusted(data: bytes) -> Part:
         control: Any = decode_control_untrusted(data)
         return control  # type: ignore[no-any-return]
     if tag == "asks":
-        asks: BundleRequests = _read(tag, _open(data, tag))
+        asks: BundleRequests = _read_fields(tag, _decode_map(data, tag))
         return asks
     return decode_events_untrusted(data, FEATURES)
 
 
 def _tag_in_untrusted(data: bytes) -> str:
     """Read a frame's tag without decoding it. In deterministic CBOR, `t` is the first key."""
+    # After the map's header come the key "t" and its value. A text of under 24 bytes starts with 0x60 plus its length.
     length = data[3] - 0x60 if data[1:3] == b"\x61t" and len(data) > 3 else 0
     return data[4 : 4 + length].decode("ascii", "replace") if 0 < length < 24 else ""
 
 
-def _read(tag: str, value: dict[str, Any]) -> Any:
+def _read_fields(tag: str, value: dict[str, Any]) -> Any:
     try:
         return _READS[tag](value)
     except ProtocolError as error:

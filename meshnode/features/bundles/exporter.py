@@ -86,6 +86,7 @@ class ExportPlan:
     def opening(self) -> bytes:
         """Encode the frames between the blobs and the first numbered frame."""
         parts: list[Frame] = []
+        # Blobs and wants also travel as `introduce` frames. Older readers use the last one, so a real one must follow.
         if self.introduce or self.wants or self.blobs:
             parts.append(Introduce(self.introduce))
         parts += [*self.asks, Open(self.epoch, 1)]
@@ -105,14 +106,14 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
         if to is not None and to not in others:
             raise MembershipError("cannot export a bundle for that device: it is retired or is not a member")
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
-        addressed = others if to is None else [to]
+        recipients = others if to is None else [to]
         offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
-        slots = frontier.read(tx)
-        clock = frontier.tick(slots, own)
-        frontier.write_local(tx, slots, own)
-        received = {each: received_positions(context, tx, each) for each in addressed[:FRONTIER_SITES]}
+        vector_clock = frontier.read(tx)
+        clock = frontier.tick(vector_clock, own)
+        frontier.write_local(tx, vector_clock, own)
+        received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
-        answers = _answers(context, tx, addressed)
+        answers = _answered_request_ids(context, tx, recipients)
         return ExportPlan(
             head=Bundle(
                 tag=mesh_tag(context.mesh_id),
@@ -122,11 +123,11 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
                 name=name.encode()[:LABEL_BYTES].decode(errors="ignore"),
                 software=software,
                 scope=context.policy.scope.patterns,
-                after=start.stands if start.cursor else None,
+                after=start.checkpoints if start.cursor else None,
                 holds={each: state for each, state in received.items() if state is not None},
             ),
             introduce=_introduction(context, tx),
-            asks=_with_schema_records(context, tx, offered, _open_requests(context, tx, addressed)),
+            asks=_with_schema_records(context, tx, offered, _open_requests(context, tx, recipients)),
             epoch=context.env.random_bytes(EPOCH_BYTES),
             start=start,
             last=context.next_position - 1,
@@ -140,7 +141,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
             policy_generation=context.policy_generation,
             unsendable=membership.unsendable(context.env.wall_ms(), knows_voids=True),
             wants=tuple(content.wants_frames(tx)),
-            blobs=tuple(content.blobs_for(context, tx, addressed, offered, whole=not start.cursor)),
+            blobs=tuple(content.blobs_for(context, tx, recipients, offered, whole=not start.cursor)),
         )
 
 
@@ -150,9 +151,9 @@ def _introduction(context: Context, tx: Tx) -> tuple[bytes, ...]:
     return proof if sum(len(each) + _ITEM_HEAD for each in proof) < INTRODUCE_BYTES else ()
 
 
-def _open_requests(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[BundleRequests, ...]:
+def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
     asked = [
-        BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in addressed
+        BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in recipients
     ]
     return tuple(each for each in asked if each.requests)
 
@@ -160,22 +161,26 @@ def _open_requests(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tupl
 def _with_schema_records(
     context: Context, tx: Tx, offered: PeerFilter, asks: Sequence[BundleRequests]
 ) -> tuple[BundleRequests, ...]:
-    """Append all the schema records that may be sent, since the reader may have skipped earlier ones."""
+    """Append the table definitions that may be sent, as `asks` frames for a dummy site, which older readers skip.
+
+    Every bundle has them all, because its reader may have skipped those of earlier bundles.
+    """
     allowed = SchemaFilter(tx, context.policy, offered.scope.contains, context.membership.by_site)
     positions, frames, size = allowed.positions(), list(asks), 0
     while positions:
         offer, done = offers.records_at(tx, positions[:REQUESTS_PER_PEER], offers.RecordFilter(schema=allowed))
         frames.append(BundleRequests(SCHEMA_SITE, tuple(offer.data)))
-        positions, size = positions[len(done) :], size + len(encode_frame(frames[-1]))
+        positions = positions[len(done) :]
+        size += len(encode_frame(frames[-1]))
         if len(frames) > FRONTIER_SITES or size > BUNDLE_SCHEMA_BYTES:
             context.record_notice(tx, "schema-limit", None, "a bundle has no room for all table definitions")
             return tuple(frames[:-1])
     return tuple(frames)
 
 
-def _answers(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[bytes, ...]:
+def _answered_request_ids(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[bytes, ...]:
     """Return the ids of the recipients' history requests that this bundle answers."""
-    found = [resend_queue.answers(tx, stream_of(context, tx, each, BUNDLE_PATH)) for each in addressed]
+    found = [resend_queue.answers(tx, stream_of(context, tx, each, BUNDLE_PATH)) for each in recipients]
     return tuple(dict.fromkeys(request_id for each in found for request_id in each))
 
 
@@ -211,7 +216,7 @@ class BundleFrames:
         if self._answered < len(self.plan.answers):
             request_id = self.plan.answers[self._answered]
             self._answered += 1
-            return self._numbered(Answered(self.plan.epoch, self.no + 1, request_id))
+            return self._encode_numbered(Answered(self.plan.epoch, self.no + 1, request_id))
         self.done = True
         return b"".join(map(encode_bundle_frame, self._watermarks()))
 
@@ -219,7 +224,7 @@ class BundleFrames:
         offer = offers.records_after(tx, self.record_cursor, offers.RecordFilter(self.plan.unsendable))
         self.record_cursor, self._records_done = offer.scanned_to, offer.exhausted
         self.records += len(offer.data)
-        return self._numbered(Records(self.plan.epoch, self.no + 1, offer.data)) if offer.data else b""
+        return self._encode_numbered(Records(self.plan.epoch, self.no + 1, offer.data)) if offer.data else b""
 
     def _event_frame(self, tx: Tx) -> bytes:
         """Return the next batch of events, or no bytes if this part of the log has none for the recipient."""
@@ -234,10 +239,10 @@ class BundleFrames:
         self.events += len(data)
         deflated = deflated_events(data)
         if deflated is None:
-            return self._numbered(BatchFrame(plan.epoch, self.no + 1, clock, data))
-        return self._numbered(DeflatedBatch(plan.epoch, self.no + 1, clock, deflated))
+            return self._encode_numbered(BatchFrame(plan.epoch, self.no + 1, clock, data))
+        return self._encode_numbered(DeflatedBatch(plan.epoch, self.no + 1, clock, deflated))
 
-    def _numbered(self, part: Frame) -> bytes:
+    def _encode_numbered(self, part: Frame) -> bytes:
         """Encode a frame, and remember its number and digest: the recipient confirms the bundle by the last ones."""
         self.no += 1
         cbor = encode_frame(part)
@@ -250,9 +255,9 @@ class BundleFrames:
         return [Watermarks(after, entries[at : at + BUNDLE_WATERMARKS]) for at in starts]
 
 
-def finish(context: Context, pages: BundleFrames, file_digest: bytes) -> bytes:
+def finish(context: Context, frames: BundleFrames, file_digest: bytes) -> bytes:
     """Record the export and return its seal. Raises UsageError if the policy changed meanwhile."""
-    plan = pages.plan
+    plan = frames.plan
     if context.key is None:
         raise StoreError("the node was opened for reading only, so it cannot sign")
     with context.transaction() as tx:
@@ -261,11 +266,11 @@ def finish(context: Context, pages: BundleFrames, file_digest: bytes) -> bytes:
         written = ExportedBundle(
             plan.to_no,
             plan.epoch,
-            pages.no,
-            pages.digest,
+            frames.no,
+            frames.digest,
             plan.start.cursor,
-            pages.cursor,
-            pages.record_cursor,
+            frames.cursor,
+            frames.record_cursor,
             plan.answers,
         )
         bundles.add(tx, written)

@@ -110,7 +110,7 @@ class BundleImporter:
         is_imported = frame.no < self.begun.next
         return part, frame, () if is_imported else verify_frame(self.context, frame)
 
-    def repeat(self, frame: ReceivedFrame) -> None:
+    def count_repeated(self, frame: ReceivedFrame) -> None:
         """Count a frame that an earlier import of this bundle committed."""
         self.repeated += 1
         if isinstance(frame.content, BatchFrame):

@@ -28,7 +28,7 @@ from meshnode.engine.members.membership import accept_introduction_untrusted, ad
 from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
-from meshnode.features.bundles.peer_cursors import apply_report, holds_any, record_requests
+from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests
 from meshnode.limits import FRONTIER_SITES
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.formatting import pluralize
@@ -116,7 +116,7 @@ def begin_untrusted(
         if received is not None and received.epoch == opened.epoch:
             return ImportStart(received.next, gap=False, membership_changed=generation != context.generation)
         # The bundle may continue from a point that this device has not reached, as after a restore.
-        gap = head.after is not None and not holds_any(context, tx, head.site, head.after)
+        gap = head.after is not None and not has_reached_any(context, tx, head.site, head.after)
         if gap:
             request_history(context, tx, stream.no)
         inbound.adopt_epoch(tx, stream, AdoptEpoch(opened.epoch, opened.next))
@@ -183,7 +183,7 @@ def _commit(
     outcome, content = IngestOutcome(), frame.content
     if isinstance(content, BatchFrame):
         first = context.next_position
-        judged = commit_events(
+        results = commit_events(
             context,
             tx,
             checked,
@@ -194,8 +194,8 @@ def _commit(
         )
         relay_positions.record(tx, first, stream_of=None)
         frontier.merge(tx, context.site, content.clock)
-        outcome.verdicts.update(each.text() for each in judged)
-        outcome.settled = not any(each.verdict is Verdict.REJECTED for each in judged)
+        outcome.verdicts.update(each.text() for each in results)
+        outcome.settled = not any(each.verdict is Verdict.REJECTED for each in results)
     elif isinstance(content, Records):
         generation = context.generation
         records = add_records(context, tx, content.records, peer=stream.peer)
@@ -238,10 +238,10 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
         before = peer_watermarks.of_peer(tx, peer)
         watermarks = {each[:3]: PeerWatermark(Hlc(each.physical, each.logical), now_ms) for each in claims}
-        risen = {
+        advanced = {
             group: mark for group, mark in watermarks.items() if group not in before or mark.hlc > before[group].hlc
         }
-        save_peer_watermarks_untrusted(context, tx, peer, risen, anew=False)
+        save_peer_watermarks_untrusted(context, tx, peer, advanced, anew=False)
         if len(claims) < len(reported):
             future = pluralize(len(reported) - len(claims), "watermark")
             context.record_notice(tx, "skew", peer, f"its bundle has {future} in the future")

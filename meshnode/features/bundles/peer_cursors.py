@@ -1,7 +1,7 @@
 """Choosing where the next bundle starts, from what a peer has acknowledged (see `bundle_format`).
 
 A *cursor* is a position in this device's log, and GENESIS is its beginning. The peer knows only frames, so a bundle
-states what it builds on as *checkpoints* (`stands`). Each is an epoch, which identifies a bundle or a connection's
+states what it builds on as *checkpoints*. Each is an epoch, which identifies a bundle or a connection's
 stream, and a frame number.
 """
 
@@ -29,11 +29,11 @@ Checkpoint = tuple[bytes, int]
 
 
 class BundleStart(msgspec.Struct, frozen=True):
-    """The start of a bundle. A peer that has reached any of the checkpoints in `stands` has everything before it."""
+    """The start of a bundle. A peer that has reached any of its checkpoints has everything before it."""
 
     cursor: int = 0
     record_cursor: int = 0
-    stands: tuple[Checkpoint, ...] = ()
+    checkpoints: tuple[Checkpoint, ...] = ()
 
 
 GENESIS: Final = BundleStart()
@@ -44,8 +44,12 @@ def start_for(context: Context, tx: Tx, peer: bytes) -> BundleStart:
     stream = stream_of(context, tx, peer, BUNDLE_PATH)
     if resend_queue.answers(tx, stream, 1):
         return GENESIS  # an open request may concern any part of the log
-    at = outbound_stream.read_outbound(tx, stream)
-    by_bundle = BundleStart(at.cursor, at.record_cursor, ((at.epoch, at.settled_no),)) if at and at.cursor else GENESIS
+    outbound = outbound_stream.read_outbound(tx, stream)
+    by_bundle = (
+        BundleStart(outbound.cursor, outbound.record_cursor, ((outbound.epoch, outbound.settled_no),))
+        if outbound and outbound.cursor
+        else GENESIS
+    )
     by_connection = _acknowledged_start(tx, replace(stream, path=PATH))
     start = max(by_bundle, by_connection, key=lambda each: each.cursor)
     if not start.cursor:
@@ -55,7 +59,7 @@ def start_for(context: Context, tx: Tx, peer: bytes) -> BundleStart:
     written = bundles.for_peer(tx, stream.no)
     begun = [(each.epoch, 0) for each in written if each.start >= start.cursor][-BUNDLE_CURSORS // 2 :]
     ended = [(each.epoch, each.last_no) for each in reversed(written) if _reaches(each, start)]
-    return replace(start, stands=tuple(dict.fromkeys((*start.stands, *begun, *ended)))[:BUNDLE_CURSORS])
+    return replace(start, checkpoints=tuple(dict.fromkeys((*start.checkpoints, *begun, *ended)))[:BUNDLE_CURSORS])
 
 
 def _reaches(written: bundles.ExportedBundle, start: BundleStart) -> bool:
@@ -69,9 +73,9 @@ def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> BundleSta
     first = min(starts, key=lambda each: each.cursor, default=GENESIS)
     if not first.cursor:
         return GENESIS
-    checkpoints = dict.fromkeys(
-        [each.stands[0] for each in starts] + [point for each in starts for point in each.stands]
-    )
+    # Each peer's main checkpoint goes first, so that the limit cuts off only alternatives.
+    main = [each.checkpoints[0] for each in starts]
+    checkpoints = dict.fromkeys(main + [point for each in starts for point in each.checkpoints])
     records = min(each.record_cursor for each in starts)
     return BundleStart(first.cursor, records, tuple(checkpoints)[:BUNDLE_CURSORS])
 
@@ -79,9 +83,9 @@ def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> BundleSta
 def _acknowledged_start(tx: Tx, stream: Stream) -> BundleStart:
     """Return the position that the peer acknowledged on connections, or GENESIS if unknown."""
     try:
-        at = outbound_stream.read_outbound(tx, stream)
-        staged = outbound_stream.read_staged(tx, stream, at) if at else []
-        if at is None or backfills.pending(tx, stream, 1):
+        outbound = outbound_stream.read_outbound(tx, stream)
+        staged = outbound_stream.read_staged(tx, stream, outbound) if outbound else []
+        if outbound is None or backfills.pending(tx, stream, 1):  # a backfill owes events from below the cursor
             return GENESIS
     except CorruptStateError:
         return GENESIS  # the stalled stream has already been reported
@@ -90,30 +94,31 @@ def _acknowledged_start(tx: Tx, stream: Stream) -> BundleStart:
     records_open = resend_queue.lowest(tx, stream, resend_queue.RECORD) is not None or any(
         items.kind == RECORDS_RESENT for items in resent
     )
-    cursors = list(at.cursors)
+    cursors = list(outbound.cursors)
     lowest = resend_queue.lowest(tx, stream, resend_queue.EVENT)
-    cursors += [] if lowest is None else [lowest - 1]
+    if lowest is not None:
+        cursors.append(lowest - 1)
     cursors += [min(items.positions) - 1 for items in resent if items.kind == EVENTS_RESENT and items.positions]
-    checkpoints = [(at.epoch, at.settled_no), *((each.epoch, each.no) for each in at.replaces)]
-    return BundleStart(min(cursors), 0 if records_open else at.record_cursor, tuple(checkpoints))
+    checkpoints = [(outbound.epoch, outbound.settled_no), *((each.epoch, each.no) for each in outbound.replaces)]
+    return BundleStart(min(cursors), 0 if records_open else outbound.record_cursor, tuple(checkpoints))
 
 
-def apply_report(context: Context, tx: Tx, stream: Stream, holds: Inbound | None) -> None:
+def apply_report(context: Context, tx: Tx, stream: Stream, reported: Inbound | None) -> None:
     """Apply the peer's report of our bundles, acknowledging one that it imported completely.
 
     If it reports none, it has lost its state and the next bundle starts at the beginning. The same applies if it
     reports an unknown bundle; this device must then have been restored, so its own later events are requested too.
     """
     known = {each.epoch: each for each in bundles.for_peer(tx, stream.no)}
-    written = None if holds is None else known.get(holds.epoch)
-    if holds is None or written is None:
+    written = None if reported is None else known.get(reported.epoch)
+    if reported is None or written is None:
         bundles.reset_peer(tx, stream, context.env.wall_ms())
-        if holds is not None:
+        if reported is not None:
             request_site(context, tx, stream.no, context.site)
             bundles.mark_exported(tx, context.next_position - 1)
             text = "the peer has a bundle that this copy of the device did not write; requested the missing events"
             context.record_notice(tx, "rolled-back", stream.peer, text)
-    elif (holds.next - 1, holds.digest) == (written.last_no, written.digest):
+    elif (reported.next - 1, reported.digest) == (written.last_no, written.digest):
         bundles.mark_received(tx, stream, written)
 
 
@@ -130,16 +135,16 @@ def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
 
 def received_positions(context: Context, tx: Tx, peer: bytes) -> Inbound | None:
     """Return how far this node has imported the peer's latest bundle, or None. Our next bundle confirms that."""
-    held = inbound.read_inbound(tx, stream_of(context, tx, peer, BUNDLE_PATH))
-    return None if held is None or held.digest is None else Inbound(held.epoch, held.next, held.digest)
+    state = inbound.read_inbound(tx, stream_of(context, tx, peer, BUNDLE_PATH))
+    return None if state is None or state.digest is None else Inbound(state.epoch, state.next, state.digest)
 
 
-def holds_any(context: Context, tx: Tx, peer: bytes, checkpoints: Iterable[Checkpoint]) -> bool:
+def has_reached_any(context: Context, tx: Tx, peer: bytes, checkpoints: Iterable[Checkpoint]) -> bool:
     """Return whether this node has what a peer's bundle builds on: any of its checkpoints, reached without gaps."""
-    held: dict[bytes, int] = {}
+    last_frame_by_epoch: dict[bytes, int] = {}
     for path in (BUNDLE_PATH, PATH):
         stream = stream_of(context, tx, peer, path)
         state = inbound.read_inbound(tx, stream)
         if state is not None and inbound.is_complete(tx, stream):
-            held[state.epoch] = state.next - 1
-    return any(held.get(epoch, -1) >= no for epoch, no in checkpoints)
+            last_frame_by_epoch[state.epoch] = state.next - 1
+    return any(last_frame_by_epoch.get(epoch, -1) >= no for epoch, no in checkpoints)

@@ -81,21 +81,21 @@ class BundleService:
     ) -> AsyncGenerator[ExportView]:
         """Write a planned bundle. The caller closes the writer."""
         await asyncio.to_thread(writer.write, plan.header())
-        pages, throttle = exporter.BundleFrames(plan, wall_ms), _Throttle()
+        frames, throttle = exporter.BundleFrames(plan, wall_ms), _Throttle()
         for blob, number in ((each, part) for each in plan.blobs for part in range(each.chunks + 1)):
             read = partial(content.part_frames, blob=blob, number=number, offered=plan.offered, now_ms=wall_ms())
             await asyncio.to_thread(writer.write, await self._runtime.storage.read(read))
             if throttle.is_due():
-                yield _export_view(writer, to, pages)
+                yield _export_view(writer, to, frames)
         await asyncio.to_thread(writer.write, plan.opening())
-        while not pages.done:
-            if frame := await self._runtime.storage.read(pages.step):
+        while not frames.done:
+            if frame := await self._runtime.storage.read(frames.step):
                 await asyncio.to_thread(writer.write, frame)
             if throttle.is_due():
-                yield _export_view(writer, to, pages)
-        seal = await self._runtime.storage.write(lambda engine: exporter.finish(engine.context, pages, writer.digest))
+                yield _export_view(writer, to, frames)
+        seal = await self._runtime.storage.write(lambda engine: exporter.finish(engine.context, frames, writer.digest))
         await asyncio.to_thread(writer.finish, seal)
-        yield _export_view(writer, to, pages, done=True)
+        yield _export_view(writer, to, frames, done=True)
 
     async def read(self, reader: BundleReader) -> AsyncGenerator[IntakeView]:
         """Verify and import a bundle. The caller closes the reader."""
@@ -151,7 +151,7 @@ class BundleService:
             importer.total.add(outcome)
             await self._notify_peers(membership_changed=outcome.membership_changed, answered=bool(outcome.answered))
         else:
-            importer.repeat(frame)
+            importer.count_repeated(frame)
 
     async def _import_schema_records(self, importer: BundleImporter) -> None:
         """Store the preamble's schema records, after the records that admit their signers and before any event."""
@@ -227,20 +227,20 @@ class _Throttle(msgspec.Struct):
 
 
 def _export_view(
-    writer: BundleWriter, to: Member | None, pages: exporter.BundleFrames, *, done: bool = False
+    writer: BundleWriter, to: Member | None, frames: exporter.BundleFrames, *, done: bool = False
 ) -> ExportView:
-    plan = pages.plan
+    plan = frames.plan
     return ExportView(
         file=str(writer.path),
         done=done,
         site="" if to is None else site_text(to.site),
         name="" if to is None else to.name,
         start=plan.start.cursor,
-        events=pages.events,
-        records=pages.records,
+        events=frames.events,
+        records=frames.records,
         answered=len(plan.answers),
-        frames=pages.no,
+        frames=frames.no,
         bytes=writer.size,
-        position=pages.cursor,
+        position=frames.cursor,
         last=plan.last,
     )

@@ -36,6 +36,8 @@ def activity(tx: Tx, membership: Membership, table: str | None, before: str | No
 
 
 class _Describer:
+    """Describes transactions for the activity list, reading each table and row only once."""
+
     def __init__(self, tx: Tx, membership: Membership) -> None:
         self._tx = tx
         self._tables = usable_tables(tx)
@@ -48,7 +50,7 @@ class _Describer:
         """Describe a transaction, unless it is held or revoked, or wrote only internal cells or merge results."""
         table_nos = [no for no in transaction.table_nos if no in self._tables]
         rows = ((no, key) for no in table_nos for key in transaction.rows(self._tx, no))
-        listed = list(islice((each for row in rows for each in self._change(transaction, *row)), _ROWS_LISTED))
+        listed = list(islice((each for row in rows for each in self._changed_row(transaction, *row)), _ROWS_LISTED))
         if not listed:
             return None
         return TransactionView(
@@ -58,18 +60,19 @@ class _Describer:
             name=self._names.get(transaction.site, ""),
             tables=[self._tables[no] for no in table_nos],
             rows=listed,
+            # `rows` continues after the listed ones. The rest are only counted, up to a limit.
             count=len(listed) + sum(1 for _ in islice(rows, ROWS_COUNTED - len(listed))),
         )
 
-    def _change(self, transaction: LoggedTransaction, table_no: int, key: bytes) -> Iterator[ChangedRow]:
+    def _changed_row(self, transaction: LoggedTransaction, table_no: int, key: bytes) -> Iterator[ChangedRow]:
         """Yield what a transaction did to a row, or nothing if it wrote only merge results or internal cells."""
         history, events = self._history(table_no), self._events(table_no, key)
-        own = [event for event in events if transaction.includes(event)]
-        if all(self._merged(table_no).written_back([event]) for event in own):
+        in_transaction = [event for event in events if transaction.includes(event)]
+        if all(self._merged(table_no).written_back([event]) for event in in_transaction):
             return
-        earlier = [(event.rank, history.cells(event)) for event in events if event.rank < own[0].rank]
-        before = fold(None, earlier)
-        after = fold(None, [*earlier, *((each.rank, history.cells(each)) for each in own)])
+        earlier_writes = [(event.rank, history.cells(event)) for event in events if event.rank < in_transaction[0].rank]
+        before = fold(None, earlier_writes)
+        after = fold(None, [*earlier_writes, *((each.rank, history.cells(each)) for each in in_transaction)])
         columns = [name for name in history.table.columns if not is_internal(name)]
         written = [name for name in columns if before.state.columns.get(name) != after.state.columns.get(name)]
         changed = [name for name in written if not same_value(before.values.get(name), after.values.get(name))]
@@ -77,12 +80,13 @@ class _Describer:
             action = "delete"
         elif not before.state.exists and not history.whole_rows.is_incomplete(key, after.state):
             # Without the earlier events, the first one that is left of a row looks like its insert.
-            action = "insert" if earlier or history.completeness.has_preceding(-1, own[0].hlc.physical) else "update"
+            is_known_start = earlier_writes or history.completeness.is_gap_free(-1, in_transaction[0].hlc.physical)
+            action = "insert" if is_known_start else "update"
         elif written:
             action = "update"
         else:
             return
-        known = {name: value for _, cells in earlier for name, value in (cells or {}).items()} | after.values
+        known = {name: value for _, cells in earlier_writes for name, value in (cells or {}).items()} | after.values
         plain_key = without_internal(key_of(key))
         yield ChangedRow(
             table=history.table.text,

@@ -50,7 +50,9 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
         try:
             return await _run_here(files, sql, params, small)
         except UsageError as error:
-            if not any(text in str(error.__cause__) for text in ("too big", "not authorized to use function")):
+            cause = str(error.__cause__)
+            needs_child = "too big" in cause or "not authorized to use function" in cause
+            if not needs_child:
                 raise
     job = Job(sql, [file.sqlite for file in files], partial(_run_in_child, files, sql, params, limits))
     result: Result = await query_process.run(command, job)

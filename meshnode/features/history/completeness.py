@@ -47,9 +47,12 @@ class Completeness:
     def __init__(
         self, tx: Tx, table: TableEntry, membership: Membership, definitions: Iterable[TableDefinition]
     ) -> None:
-        self._tx, self._table, self._membership, self._definitions = tx, table, membership, definitions
+        self._tx = tx
+        self._table = table
+        self._membership = membership
+        self._definitions = definitions
         later = sorted(membership.members(), key=lambda each: each.admitted_at)[1:]  # the first created the mesh
-        self._joined = {member.site: member.admitted_at for member in later}
+        self._joined_at = {member.site: member.admitted_at for member in later}
         self._own = meta.read_bytes(tx, meta.SITE)
 
     def is_last_write(self, written_ms: int, at_ms: int, next_ms: int) -> bool:
@@ -59,38 +62,42 @@ class Completeness:
         that ends before `next_ms` has not affected the row.
         """
         is_synced = max(written_ms, at_ms) >= self._not_synced.exact_from_ms
-        return is_synced and self.has_preceding(written_ms, max(at_ms + 1, next_ms))
+        return is_synced and self.is_gap_free(written_ms, max(at_ms + 1, next_ms))
 
-    def has_preceding(self, written_ms: int, event_ms: int) -> bool:
-        """Return whether no missing event can lie between two logged ones."""
+    def is_gap_free(self, written_ms: int, event_ms: int) -> bool:
+        """Return whether the log must have all of a row's events between these two times. -1 is the start of time.
+
+        A gap is harmless if it ends before the first time, or if replayed rows are exact again by the second.
+        """
         return all(written_ms > gap.until_ms or event_ms > gap.exact_from_ms for gap in self._log_gaps)
 
     def doubt_about(self, event: Event, at_ms: int) -> str:
         """Return why the author's earlier events, up to the time `at_ms`, may be missing, or an empty string."""
-        if event.hlc < self._joined.get(event.site, ZERO):
+        if event.hlc < self._joined_at.get(event.site, ZERO):
             return f"{self._name(event.site)} brought rows along when it joined, without their history"
-        reached = self._reached.get(event.site, ZERO)
+        reached = self._arrived_up_to.get(event.site, ZERO)
         if event.site != self._own and reached < event.hlc and reached.physical <= at_ms:
             return f"earlier changes by {self._name(event.site)} have not all arrived yet"
         return ""
 
     def warnings(self, at_ms: int = -1) -> list[str]:
-        """Describe the gaps that can affect the rows of a time, or else all that can hide events."""
+        """Describe the gaps that can affect the rows as of `at_ms`. By default, describe every gap in the log."""
         gaps = self._log_gaps if at_ms < 0 else [*self._log_gaps, self._not_synced]
         return self._describe(gap for gap in gaps if at_ms < gap.exact_from_ms)
 
     def old_peer_warnings(self, at_ms: int = -1) -> list[str]:
         """Name the members that may have dropped events after this time without reporting it."""
-        old = (gap for gap in self._recorded if gap.reason == history_gaps.OLD_PEER)
+        old = (gap for gap in self._recorded_gaps if gap.reason == history_gaps.OLD_PEER)
         return self._describe(gap for gap in old if at_ms < gap.exact_from_ms)
 
     @cached_property
-    def _recorded(self) -> Sequence[Gap]:
+    def _recorded_gaps(self) -> Sequence[Gap]:
         return history_gaps.of_table(self._tx, self._table)
 
     @cached_property
     def _log_gaps(self) -> Sequence[Gap]:
-        gaps = (gap for gap in self._recorded if gap.reason != history_gaps.OLD_PEER)
+        """The recorded gaps that still exist. Those that are merely suspected, from an older release, are left out."""
+        gaps = (gap for gap in self._recorded_gaps if gap.reason != history_gaps.OLD_PEER)
         return [gap for gap in gaps if not history_gaps.is_closed(self._tx, self._table, gap)]
 
     @cached_property
@@ -101,7 +108,7 @@ class Completeness:
         return Gap(_NOT_SYNCED, begin_ms - 1, begin_ms)
 
     @cached_property
-    def _reached(self) -> dict[bytes, Hlc]:
+    def _arrived_up_to(self) -> dict[bytes, Hlc]:
         """The clock up to which each author's events have arrived in order."""
         sites = dict(self._tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
         groups = (group for group in watermarks.read_all(self._tx) if group.table_no == self._table.no)
@@ -116,6 +123,7 @@ class Completeness:
         return self._names.get(site) or short_text(site)
 
     def _describe(self, gaps: Iterable[Gap]) -> list[str]:
+        """Return one warning per cause, with the latest time that it affects. A gap with a `site` arose on a peer."""
         ends: dict[str, int] = {}
         for gap in gaps:
             cause = (_PEER_CAUSES if gap.site else _CAUSES).get(gap.reason, "events are missing")

@@ -12,12 +12,15 @@ from meshnode.store.tables.adopted_files import AdoptedFile, Wait
 
 def file_warnings(tx: Tx, table_nos: Collection[int]) -> list[str]:
     """Say why each file with one of these tables is not current."""
-    return [f"{PurePath(each.path).name} is not current: {each.state.problem}" for each in _files(tx, table_nos)]
+    return [
+        f"{PurePath(each.path).name} is not current: {each.state.problem}"
+        for each in _files_with_problems(tx, table_nos)
+    ]
 
 
 def awaits_close(tx: Tx, table_no: int) -> bool:
     """Return whether a table's file cannot be read until its application has closed it."""
-    return any(each.state.wait is Wait.CLOSE for each in _files(tx, [table_no]))
+    return any(each.state.wait is Wait.CLOSE for each in _files_with_problems(tx, [table_no]))
 
 
 def tables_of(tx: Tx, file: AdoptedFile) -> set[int]:
@@ -25,6 +28,6 @@ def tables_of(tx: Tx, file: AdoptedFile) -> set[int]:
     return {no for (no,) in tx.execute("SELECT table_no FROM meshnode_file_tables WHERE file_no = ?", (file.no,))}
 
 
-def _files(tx: Tx, table_nos: Collection[int]) -> Iterator[AdoptedFile]:
+def _files_with_problems(tx: Tx, table_nos: Collection[int]) -> Iterator[AdoptedFile]:
     files = (each for each in adopted_files.read_all(tx) if each.state.problem)
     return (each for each in files if not tables_of(tx, each).isdisjoint(table_nos))

@@ -54,16 +54,20 @@ def _is_write_back(write: Write, column: str) -> bool:
 
 
 def _is_inseparable(writes: list[Write], column: str, cutoff: Cutoff) -> bool:
-    """Return whether the cell's last remaining value differs from the current one by more or less than is undone."""
+    """Return whether resetting a merged cell to its last kept write would not undo exactly the excluded edits.
+
+    For example, A adds 1 and then B adds 2. Reverting only A cannot use B's value, which includes A's 1.
+    """
     kept = [each for each in writes if not cutoff.excludes(each.rank)]
     if not kept or not kept[-1].is_mergeable(column):
         return False
     edits = [each.rank for each in writes if not _is_write_back(each, column)]
-    now, then = writes[-1].included(column), kept[-1].included(column)
+    in_current, in_target = writes[-1].included(column), kept[-1].included(column)
     # Going back to that value would lose an edit that should stay.
-    if any(rank in now and rank not in then for rank in edits if not cutoff.excludes(rank)):
+    if any(rank in in_current and rank not in in_target for rank in edits if not cutoff.excludes(rank)):
         return True
-    # The value must be one that the cell had without the device's edits, as it is after an earlier revert.
+    # The target is usable if some kept write has the same value and includes no undone edit, as after an earlier
+    # revert.
     undone = list(filter(cutoff.excludes, edits))
-    alike = (each.included(column) for each in kept if each.agrees_with(kept[-1], column))
-    return all(any(rank in included for rank in undone) for included in alike)
+    with_target_value = (each.included(column) for each in kept if each.agrees_with(kept[-1], column))
+    return all(any(rank in included for rank in undone) for included in with_target_value)

@@ -142,7 +142,10 @@ async def limited_query(
 
 
 def _query_paths(tx: Tx) -> list[str]:
-    """Return the adopted files whose tables have their replicated names, which show the rows as applications do."""
+    """Return the adopted files that a query may run in, the primary one first.
+
+    Files adopted under another schema name are left out, since their tables' names differ from the replicated ones.
+    """
     files = sorted(adopted_files.read_all(tx), key=lambda file: not file.options.primary)
     return [file.path for file in files if file.options.schema == "main"]
 

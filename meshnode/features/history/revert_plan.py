@@ -102,10 +102,10 @@ class RevertPlan:
             yield from self._grouped_steps(self.history.states(after))
             return
         states = self.history.states_of(self.history.key_columns(key))
-        # An id names the row that the file shows, and not another that the user may never have seen.
+        # If several rows have this id, the user means the one that the adopted file shows.
         hidden = {each for each, state in states if len(states) > 1 and state.exists and self._is_hidden(each)}
-        yield from self._grouped_steps(each for each in states if each[0] not in hidden)
-        for step in self._steps(each for each in states if each[0] in hidden):
+        yield from self._grouped_steps((each, state) for each, state in states if each not in hidden)
+        for step in self._steps((each, state) for each, state in states if each in hidden):
             yield [step.skipped(_HIDDEN)]
 
     def _is_hidden(self, key_bytes: bytes) -> bool:
@@ -127,14 +127,14 @@ class RevertPlan:
             if (cutoff := self._cutoff_of(key_bytes)) is None:
                 continue
             may_differ = cutoff.affects(state) or self._merged.changed_after(state, cutoff.at_ms)
-            if may_differ and (step := self._step(key_bytes, state, cutoff)):
+            if may_differ and (step := self._plan_row(key_bytes, state, cutoff)):
                 yield step
 
     def _cutoff_of(self, key_bytes: bytes) -> Cutoff | None:
         """Return which of a row's events to undo, or None to leave it alone. `UndoPlan` decides this per row."""
         return self.cutoff
 
-    def _step(self, key_bytes: bytes, state: RowState, cutoff: Cutoff) -> RevertStep | None:
+    def _plan_row(self, key_bytes: bytes, state: RowState, cutoff: Cutoff) -> RevertStep | None:
         """Return the write that reverts a row, or the reason to skip it, or None if it would not change."""
         history, key = self.history, queries.key_of(key_bytes)
         if not history.table.resolves(key):
@@ -154,7 +154,7 @@ class RevertPlan:
             return None
         if not past.certain:
             return step.skipped(MISSING_HISTORY)
-        if (write := self._write(key_bytes, state, current, past)) is None:
+        if (write := self._plan_write(key_bytes, state, current, past)) is None:
             return None
         action, cells, obstacle = write
         if reason := obstacle or self._obstacle(key_bytes, past, cells):
@@ -162,18 +162,25 @@ class RevertPlan:
         changes = cell_changes(list(current if cells is None else cells), current, cells or {})
         return step._replace(cells=cells, view=replace(step.view, action=action, changes=changes))
 
-    def _write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
+    def _plan_write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
+        """Return the write that turns the current row into the past one, or None if they are equal."""
         if not past.state.exists:
             return _Write("delete") if state.exists else None
         if not state.exists or self.history.whole_rows.is_incomplete(key_bytes, state):
-            return _Write("restore", self._whole_row(past))
+            return _Write("restore", self._past_values(past))
         cells = self._changed_cells(past, state, current)
         if not cells:
             return None
-        return _Write("update", cells) if self.cutoff.site is None else self._update_across_renames(cells, current)
+        if self.cutoff.site is None:  # a migration's writes are undone along with all others
+            return _Write("update", cells)
+        return self._update_across_renames(cells, current)
 
     def _update_across_renames(self, cells: Values, current: Values) -> _Write:
-        """Update cells under their later names too. A migration copied them there, in events that are not undone."""
+        """Return an update of `cells` that also writes each value under its column's later names.
+
+        If a migration renamed `title` to `name`, it copied the value in an event that is not being undone, so `name`
+        must be reverted too. The row is skipped if the column was dropped, or if `name` has been edited since.
+        """
         copies = {}
         for name, value in cells.items():
             if (successors := self._unwritten.successors(name)) is None:
@@ -184,21 +191,22 @@ class RevertPlan:
                 copies[new] = value
         return _Write("update", {**cells, **copies})
 
-    def _whole_row(self, past: PastRow) -> Values:
+    def _past_values(self, past: PastRow) -> Values:
+        """Return all of a past row's values, including those that it had under a column's former name."""
         values = {**self._unwritten.renamed(past.values), **past.values}
         return {name: values[name] for name in self.history.table.columns if name in values}
 
     def _changed_cells(self, past: PastRow, state: RowState, current: Values) -> Values:
         """Return the past values of the cells that have since been written with another value."""
         wanted = {**self._unwritten.shown(past.values), **past.values}
-        written = {event.rank: event for _, event in past.events}
+        event_by_rank = {event.rank: event for _, event in past.events}
         cells = {}
         for name in self.history.table.columns:
             rank = state.columns.get(name)
             if name in wanted and rank != past.state.columns.get(name):
                 # The column's affinity may have converted the value that was written.
-                raw = (self.history.cells(written[rank]) or {}) if rank in written else current
-                if not (_same(wanted[name], current.get(name)) or _same(wanted[name], raw.get(name))):
+                as_written = (self.history.cells(event_by_rank[rank]) or {}) if rank in event_by_rank else current
+                if not (_same(wanted[name], current.get(name)) or _same(wanted[name], as_written.get(name))):
                     cells[name] = wanted[name]
         return cells
 
@@ -216,22 +224,30 @@ class RevertPlan:
             return _EDITED_BY_OTHERS
         if self.history.whole_rows.is_incomplete(key_bytes, past.state):
             return _REMAINDER
-        may_be_renamed = cells.keys() - past.values.keys() and self._unwritten.may_be_renamed(past.values)
-        if may_be_renamed or self._unwritten.clears_migrated(past, cells):
-            return _MIGRATED
+        return _MIGRATED if self._undoes_migration(past, cells) else ""
+
+    def _undoes_migration(self, past: PastRow, cells: Values) -> bool:
+        """Return whether writing `cells` could discard or unconvert values that an application's migration wrote."""
+        resets_new_columns = cells.keys() - past.values.keys()
+        if resets_new_columns and self._unwritten.may_be_renamed(past.values):
+            return True
+        if self._unwritten.clears_migrated(past, cells):
+            return True
         # A value from before a data migration is in the old format, and nothing would convert it again.
         rewritten = (name for name in self._rewritten_columns if name in cells)
-        return (
-            _MIGRATED if any(time_of(past.state.columns.get(name)) <= self._migrated_ms for name in rewritten) else ""
-        )
+        return any(time_of(past.state.columns.get(name)) <= self._migrated_ms for name in rewritten)
 
     def _lacks_its_insert(self, past: PastRow) -> bool:
-        """Return whether the row's first write is excluded, so that only other devices' edits remain of it."""
-        since = past.state.tombstone or b""
-        first = next((event for _, event in past.events if event.rank > since and event.columns is not None), None)
-        if first is None or not self.cutoff.excludes(first.rank) or time_of(_oldest(past.state)) <= self.cutoff.at_ms:
+        """Return whether the row's insert is being undone, so that only other devices' edits would remain of it."""
+        last_delete = past.state.tombstone or b""
+        writes = (event for _, event in past.events if event.rank > last_delete and event.columns is not None)
+        first = next(writes, None)
+        if first is None or not self.cutoff.excludes(first.rank):
             return False
-        return not (self.history.cells(first) or {}).keys() <= past.values.keys()
+        if time_of(_oldest_rank(past.state)) <= self.cutoff.at_ms:
+            return False  # the row is older, so its real insert has merely left the log
+        inserted_columns = (self.history.cells(first) or {}).keys()
+        return not inserted_columns <= past.values.keys()  # others may have overwritten them all
 
     @cached_property
     def _rewritten_columns(self) -> set[str]:
@@ -240,7 +256,7 @@ class RevertPlan:
 
     @cached_property
     def _migrated_ms(self) -> int:
-        """When the first device ran the latest migration."""
+        """The time at which the latest data migration was first run on any device, or -1 if there was none."""
         changes = [each.body for each in schema_records.version_changes(self.history.tx) if each.body.migrated]
         firsts = (min(other.after for other in changes if other.version == each.version) for each in changes)
         return max((clock.physical for clock in firsts), default=-1)
@@ -262,49 +278,51 @@ class UndoPlan(RevertPlan):
         own = self._events_in_transaction(self.history.events(key_bytes))  # none if they were revoked
         return Cutoff(own[0].hlc.physical - 1, first=own[0].rank) if own else None
 
-    def _write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
-        if (write := super()._write(key_bytes, state, current, past)) is None:
+    def _plan_write(self, key_bytes: bytes, state: RowState, current: Values, past: PastRow) -> _Write | None:
+        """Return the write that undoes only this transaction, with an obstacle if a later change overlaps it."""
+        if (full_revert := super()._plan_write(key_bytes, state, current, past)) is None:
             return None
-        # `write` would undo everything since. Reduce it to what this transaction did, or refuse if they overlap.
-        result = self._result(past)
-        refused = write._replace(obstacle=_CHANGED_AGAIN)
-        if not result.state.exists:  # the transaction deleted the row
+        # `full_revert` would also undo every later change.
+        after = self._row_after_transaction(past)
+        refused = full_revert._replace(obstacle=_CHANGED_AGAIN)
+        if not after.state.exists:  # the transaction deleted the row
             if not past.state.exists:
                 return None
             # An edit that missed the delete is all that is left of the row, and it stays.
-            return _Write("restore", {**(write.cells or {}), **current}) if write.action == "restore" else refused
-        if write.action == "restore":  # a later change deleted it
+            return (
+                _Write("restore", {**(full_revert.cells or {}), **current})
+                if full_revert.action == "restore"
+                else refused
+            )
+        if full_revert.action == "restore":  # a later change deleted it
             return refused
-        later = self._changed_cells(result, state, current)
+        changed_later = self._changed_cells(after, state, current)
         rules = self.history.table.merge_rules
         # A modification time changes with every edit, so it must not block the undo.
-        edited = {name for name in later if rules.get(name) is not MergeRule.LATEST}
-        if write.cells is None:  # the transaction created the row
-            return refused if edited else write
-        changed = [name for name in self._changed_cells(past, result.state, result.values) if name in write.cells]
-        if edited.intersection(changed):
+        edited_later = {name for name in changed_later if rules.get(name) is not MergeRule.LATEST}
+        if full_revert.cells is None:  # the transaction created the row
+            return refused if edited_later else full_revert
+        changed_by_it = [
+            name for name in self._changed_cells(past, after.state, after.values) if name in full_revert.cells
+        ]
+        if edited_later.intersection(changed_by_it):
             merged = self._merged.written_back(event for _, event in past.events if event.hlc > self._transaction.end)
-            return write._replace(obstacle=_MERGED) if merged.intersection(changed) else refused
-        cells = {name: write.cells[name] for name in changed if name not in later}
+            return full_revert._replace(obstacle=_MERGED) if merged.intersection(changed_by_it) else refused
+        cells = {name: full_revert.cells[name] for name in changed_by_it if name not in changed_later}
         return self._update_across_renames(cells, current) if cells else None
 
-    def _result(self, before: PastRow) -> PastRow:
+    def _row_after_transaction(self, before: PastRow) -> PastRow:
         """Return a row as the transaction left it."""
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]
-        row = fold(
-            None,
-            [
-                *cells,
-                *((event.rank, self.history.cells(event)) for event in self._events_in_transaction(before.events)),
-            ],
-        )
+        written = [(event.rank, self.history.cells(event)) for event in self._events_in_transaction(before.events)]
+        row = fold(None, [*cells, *written])
         return before._replace(state=row.state, values=large_values.load_available(self.history.tx, row.values))
 
     def _events_in_transaction(self, events: Sequence[tuple[int, Event]]) -> list[Event]:
         return [event for _, event in events if self._transaction.includes(event)]
 
 
-def _oldest(state: RowState) -> bytes | None:
+def _oldest_rank(state: RowState) -> bytes | None:
     return min(state.columns.values(), default=state.upsert)
 
 

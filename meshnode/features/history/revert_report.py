@@ -39,15 +39,18 @@ class Orphans:
 
     def warnings(self) -> list[str]:
         """Return a warning for each table with such rows."""
-        children, names = set(self._family.children(self._deleted)) - self._deleted, usable_tables(self._tx)
-        counts = Counter(row[0] for row in children if not self._deleted.isdisjoint(self._parents(row)))
+        names = usable_tables(self._tx)
+        children = set(self._family.children(self._deleted)) - self._deleted
+        # The revert may also move a child to another parent.
+        orphans = (row for row in children if not self._deleted.isdisjoint(self._parents_after_revert(row)))
+        counts = Counter(table_no for table_no, _ in orphans)
         return [
             f"this deletes the parent of {pluralize(count, 'row')} of {names[no]}: the foreign key then hides such a "
             "row, clears its reference or keeps the parent"
             for no, count in sorted(counts.items())
         ]
 
-    def _parents(self, row: RowId) -> list[RowId]:
+    def _parents_after_revert(self, row: RowId) -> list[RowId]:
         if row in self._new_parents:
             return self._new_parents[row]
         return [parent for _, parent in self._family.parents(row)]

@@ -40,14 +40,18 @@ class RevertScope:
     """A revert within one snapshot. Raises NotFoundError or UsageError."""
 
     def __init__(self, tx: Tx, runtime: Runtime, request: RevertRequest) -> None:
-        _check(request)
+        _check_arguments(request)
         self.position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
-        self._key, self._warnings, membership = request.key, list[str](), runtime.membership(tx)
+        self._key = request.key
+        self._warnings: list[str] = []
+        membership = runtime.membership(tx)
         self._plans: list[RevertPlan]
         if request.transaction is None:
             site = None if request.by is None else find_site(request.by, named_sites(tx, membership.members()))
             self.to_ms = checked_time("to_ms", request.to_ms)
-            histories = [TableHistory(tx, name, membership) for name in _tables(tx, runtime.home.path, request)]
+            histories = [
+                TableHistory(tx, name, membership) for name in _tables_to_revert(tx, runtime.home.path, request)
+            ]
             self._plans = [RevertPlan(each, Cutoff(self.to_ms, site), request.previewed) for each in histories]
         else:
             found, usable = transactions.find(tx, request.transaction), usable_tables(tx)
@@ -60,17 +64,19 @@ class RevertScope:
         self.table = "" if request.table is None else histories[0].table.text
 
     def steps(self, after: RowId = FIRST_ROW) -> Iterator[list[RevertStep]]:
-        """Yield the steps for each key after a row."""
+        """Yield the steps for each key, by table number and key, resuming after the row `after`."""
+        last_table_no, last_key = after
         for plan in self._plans:
-            if (table_no := plan.history.table.no) >= after[0]:
-                yield from plan.steps(self._key, after[1] if table_no == after[0] else b"")
+            table_no = plan.history.table.no
+            if table_no >= last_table_no:
+                yield from plan.steps(self._key, last_key if table_no == last_table_no else b"")
 
     def warnings(self) -> list[str]:
         """Say why the steps so far may be wrong or incomplete."""
         return [*self._warnings, *(each for plan in self._plans for each in plan.history.warnings(self.to_ms))]
 
 
-def _check(request: RevertRequest) -> None:
+def _check_arguments(request: RevertRequest) -> None:
     others = (request.table, request.key, request.to_ms, request.by, request.file)
     if request.transaction is not None and any(each is not None for each in others):
         raise UsageError("a transaction is undone as a whole: name no table, row, time, device or file with it")
@@ -80,7 +86,7 @@ def _check(request: RevertRequest) -> None:
         raise UsageError("name a table or an adopted file, but not both")
 
 
-def _tables(tx: Tx, home: Path, request: RevertRequest) -> list[str]:
+def _tables_to_revert(tx: Tx, home: Path, request: RevertRequest) -> list[str]:
     if request.table is not None:
         return [request.table]
     if request.file is None:

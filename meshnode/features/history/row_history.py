@@ -33,6 +33,7 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
     """Return a page of a row's history, newest first."""
     key = history.key_columns(key)
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
+    # An adopted table can reuse an id, so one key may stand for several rows.
     rows = [[event for _, event in history.events(key_bytes)] for key_bytes, _ in history.states_of(key)]
     ranked = [each for number, events in enumerate(rows, 1) for each in _entries(history, events, names, number)]
     doubts = {history.completeness.doubt_about(event, event.hlc.physical) for events in rows for event in events}
@@ -45,7 +46,8 @@ def row_history(history: TableHistory, key: Key, before: str | None, limit: int)
     page, room = [], PAGE_BYTES
     for entry in entries[:limit]:
         page.append(_with_large_values(history.tx, entry, doubts))
-        if (room := room - changes_size(page[-1].changes)) <= 0:
+        room -= changes_size(page[-1].changes)
+        if room <= 0:
             break
     return RowHistory(
         table=history.table.text,
@@ -97,20 +99,21 @@ def _entries(
         replaced = [state.upsert, *map(state.columns.get, columns if cells is None else cells)]
         # The old values are certain only if no event can be missing since the oldest of them was written.
         oldest_ms = min(time_of(each or state.tombstone) for each in replaced)
-        is_complete = history.completeness.has_preceding(oldest_ms, time_ms)
+        is_complete = history.completeness.is_gap_free(oldest_ms, time_ms)
         entry = HistoryEntry(
             event=event.event_id.hex(),
             time_ms=time_ms,
             site=site_text(event.site),
             name=names.get(event.site, ""),
-            action="delete" if cells is None else "insert" if _inserts(history, row, event, cells) else "update",
+            action="delete" if cells is None else "insert" if _is_insert(history, row, event, cells) else "update",
             changes=cell_changes(shown, row.values, cells or {}),
             certain=is_complete and not history.completeness.doubt_about(event, time_ms),
             incarnation=incarnation,
         )
         # A device signs a delete before it inserts a key again, which the user did not ask for.
-        marks_insert = following is not None and following.site == event.site and following.columns is not None
-        if cells is not None or state.exists or not (marks_insert and entry.certain):
+        precedes_own_write = following is not None and following.site == event.site and following.columns is not None
+        is_automatic_delete = cells is None and not state.exists and precedes_own_write and entry.certain
+        if not is_automatic_delete:
             yield event.rank, entry
         if cells is None:
             row.delete(event.rank)
@@ -118,9 +121,12 @@ def _entries(
             row.upsert(event.rank, cells)
 
 
-def _inserts(history: TableHistory, row: RowFold, event: Event, cells: Mapping[str, Any]) -> bool:
+def _is_insert(history: TableHistory, row: RowFold, event: Event, cells: Mapping[str, Any]) -> bool:
     """Return whether a write creates the row. After another device's delete, a partial one is an offline edit."""
     tombstone = row.state.tombstone
-    if row.state.exists or tombstone is None:
-        return not row.state.exists
-    return tombstone[SITE_OF_RANK] == event.site or history.table.columns.keys() <= cells.keys()
+    if row.state.exists:
+        return False
+    if tombstone is None:
+        return True
+    knew_of_delete = tombstone[SITE_OF_RANK] == event.site
+    return knew_of_delete or history.table.columns.keys() <= cells.keys()

@@ -96,46 +96,53 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
             history = TableHistory(tx, search.table, source.membership(tx))
             order = search.order(history.table)
             with blaming(search.condition):
-                _create(copy, history.table)
-                _select(copy, history.table, search, order)  # reject an invalid condition before the copy is filled
-            uncertain_rows = _fill(copy, history, Cutoff(at_ms))
+                _create_copy(copy, history.table)
+                _matching_numbers(
+                    copy, history.table, search, order
+                )  # reject an invalid condition before the copy is filled
+            uncertain_rows = _fill_copy(copy, history, Cutoff(at_ms))
             warnings = history.warnings(at_ms)
-        warnings += (
-            [f"{pluralize(uncertain_rows, 'row')} of the table may be wrong or missing"] if uncertain_rows else []
-        )
+        if uncertain_rows:
+            warnings.append(f"{pluralize(uncertain_rows, 'row')} of the table may be wrong or missing")
         with blaming(search.condition), time_limit(copy, search.timeout_s):
             copy.execute("CREATE TEMP TABLE meshnode_order (no INTEGER)")
-            copy.executemany("INSERT INTO meshnode_order VALUES (?)", _select(copy, history.table, search, order))
+            copy.executemany(
+                "INSERT INTO meshnode_order VALUES (?)", _matching_numbers(copy, history.table, search, order)
+            )
         joined = f"meshnode_order CROSS JOIN {quote(history.table.text)} AS t ON meshnode_no = meshnode_order.no"
         found = copy.execute(f"SELECT t.* FROM {joined} ORDER BY meshnode_order.rowid")  # noqa: S608
-        yield from _paged((_view(history.table, values) for values in found), warnings)
+        yield from _paged((_decode_copied_row(history.table, values) for values in found), warnings)
 
 
-def _create(copy: Tx, table: ReplicatedTable) -> None:
+def _create_copy(copy: Tx, table: ReplicatedTable) -> None:
     columns = ", ".join(f"{quote(each.name)} {each.affinity}" for each in (*table.key, *table.columns.values()))
     own = "meshnode_no INTEGER PRIMARY KEY, meshnode_flags TEXT"
     copy.execute("BEGIN")
     copy.execute(f"CREATE TABLE {quote(table.text)} ({own}, {columns})")
 
 
-def _fill(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
+def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
     """Copy the rows of a past time. Return the number of rows whose past is uncertain, including absent ones."""
-    table, unwritten, uncertain_rows = history.table, UnwrittenCells(history), 0
+    table = history.table
+    unwritten = UnwrittenCells(history)
+    uncertain_rows = 0
     insert = f"INSERT INTO {quote(table.text)} VALUES (NULL, ?{', ?' * (len(table.key) + len(table.columns))})"  # noqa: S608
     for key_bytes, state in history.states():
         key, certain = queries.key_of(key_bytes), True
-        if not table.resolves(key):
+        if not table.resolves(key):  # left over from an earlier primary key
             continue
         if cutoff.affects(state) or key_bytes in history.waiting:
             state, values, certain, _ = history.past(key_bytes, state, history.current(key, state), cutoff)
-        elif (row := history.rows.get(key)) is not None:
+        elif (row := history.rows.get(key)) is not None:  # unchanged since then
             values = row.columns
         else:
             continue
         uncertain_rows += not certain
         if state.exists:
-            carried = {name: value for name, value in unwritten.renamed(values).items() if name not in state.columns}
-            values, written = {**values, **carried}, {*state.columns, *carried}
+            from_former_names = {
+                name: value for name, value in unwritten.renamed(values).items() if name not in state.columns
+            }
+            values, written = {**values, **from_former_names}, {*state.columns, *from_former_names}
             # One letter each for certain and incomplete, then one per column: written, cleared or unmaterialized.
             flags = "ny"[certain] + "ny"[history.whole_rows.is_incomplete(key_bytes, state)]
             flags += "".join("w" if name in written else "c" if state.tombstone else "u" for name in table.columns)
@@ -143,7 +150,7 @@ def _fill(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
     return uncertain_rows
 
 
-def _select(copy: Tx, table: ReplicatedTable, search: Search, order: Sequence[tuple[str, bool]]) -> Any:
+def _matching_numbers(copy: Tx, table: ReplicatedTable, search: Search, order: Sequence[tuple[str, bool]]) -> Any:
     """Return the numbers of the copy's matching rows, in order. The newline ends a comment in the condition."""
     terms = [quote(name) + (" DESC" if descending else "") for name, descending in order]
     terms += [quote(each.name) for each in table.key]
@@ -154,7 +161,7 @@ def _select(copy: Tx, table: ReplicatedTable, search: Search, order: Sequence[tu
     ).fetchall()
 
 
-def _view(table: ReplicatedTable, values: Sequence[Any]) -> tuple[RowView, bool]:
+def _decode_copied_row(table: ReplicatedTable, values: Sequence[Any]) -> tuple[RowView, bool]:
     """Decode a result row, and return it with whether its history is certain.
 
     Its second value has one letter per flag: "y" if certain, "y" if incomplete, and then for each column "c" if it is
@@ -175,6 +182,7 @@ def _view(table: ReplicatedTable, values: Sequence[Any]) -> tuple[RowView, bool]
 
 
 def _paged(rows: Iterable[tuple[RowView, bool]], warnings: list[str]) -> Iterator[RowPage]:
+    """Split rows, each paired with whether its history is certain, into pages of bounded count and size."""
     page, room = RowPage(rows=[], warnings=warnings), PAGE_BYTES
     for row, certain in rows:
         if len(page.rows) == ROWS_PER_PAGE or room <= 0:

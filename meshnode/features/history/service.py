@@ -49,12 +49,15 @@ class RevertService:
         transaction: str | None = None,
         previewed: int | None = None,
     ) -> RevertReport:
+        """Plan each batch of rows on a snapshot and then write it, so that planning never blocks the writer."""
         self._transactions.check_outside()
         runtime, request = self._runtime, RevertRequest(table, key, to_ms, by, file, transaction, previewed)
 
         def next_batch(after: RowId, tally: Tally | None, tx: Tx) -> tuple[Tally, list[list[RevertStep]], bool]:
+            """Plan the rows after `after`. Return the tally, their steps, and whether more rows may follow."""
             scope = RevertScope(tx, runtime, request)
-            tally, batch, size, more = tally or Tally(scope), [], 0, False
+            tally = tally or Tally(scope)
+            batch, size, more = [], 0, False
             for steps in scope.steps(after):
                 batch.append(steps)
                 size += sum(len(step.key_bytes) + values_size(step.cells or {}) for step in steps)
@@ -65,21 +68,21 @@ class RevertService:
             return tally, batch, more
 
         await runtime.files.flush()
-        hidden = await runtime.storage.read(_hidden_rows)
+        hidden = await runtime.storage.read(_count_hidden_rows)
         tally, batch, more = await runtime.storage.read_isolated(partial(next_batch, FIRST_ROW, None))
         while batch:
-            for row in await runtime.write(partial(_write, batch)):
+            for row in await runtime.write(partial(_write_batch, batch)):
                 tally.add(row)
             if not more:
                 break
             last = (batch[-1][-1].table_no, batch[-1][-1].key_bytes)
             _, batch, more = await runtime.storage.read_isolated(partial(next_batch, last, tally))
-        hidden = await runtime.storage.read(_hidden_rows) - hidden
+        hidden = await runtime.storage.read(_count_hidden_rows) - hidden
         warning = f"an adopted file now hides {pluralize(hidden, 'more row')}; `meshnode conflicts` says why"
         return tally.report([warning] if hidden > 0 else [])
 
 
-def _write(batch: Sequence[Sequence[RevertStep]], engine: Engine) -> list[RevertedRow]:
+def _write_batch(batch: Sequence[Sequence[RevertStep]], engine: Engine) -> list[RevertedRow]:
     """Write the rows that have not changed since they were planned, as one changeset."""
     context = engine.context
 
@@ -120,6 +123,6 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
     yield from rest
 
 
-def _hidden_rows(tx: Tx) -> int:
+def _count_hidden_rows(tx: Tx) -> int:
     """Count the rows that adopted files cannot show, for example because their parent is deleted."""
     return int(tx.execute("SELECT count(*) FROM meshnode_file_conflicts WHERE active").fetchone()[0])

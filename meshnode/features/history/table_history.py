@@ -44,7 +44,7 @@ class Cutoff(NamedTuple):
     first: Rank | None = None  # the first of them, if it shares its millisecond with events that stay
 
     def excludes(self, rank: Rank | None) -> bool:
-        """Return whether the event with this rank is among them."""
+        """Return whether the event with this rank is selected, and so left out of the past row."""
         if rank is None or (self.first is not None and rank < self.first):
             return False
         return time_of(rank) > self.at_ms and self.site in (None, rank[SITE_OF_RANK])
@@ -94,7 +94,7 @@ class TableHistory:
         self.whole_rows = WholeRows(tx, entry, self.table)
         self.waiting = waiting_rows.keys(tx, self.table.no)  # the rows whose large values have yet to arrive
         self._doubts: set[str] = set()  # the warnings that `past` has collected
-        self._skips_versions = skipped_versions.exist(tx, self.table.no)
+        self._has_skipped_versions = skipped_versions.exist(tx, self.table.no)
 
     def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
         """Yield the encoded key and state of every live, deleted or waiting row after a key."""
@@ -108,7 +108,8 @@ class TableHistory:
 
     def states_of(self, key: Values) -> list[tuple[bytes, RowState]]:
         """Return the rows that have had a key, oldest first. An adopted table can reuse an id. Raises NotFoundError."""
-        stored, plain = self.rows.find(validate_values(key)), cbor.encode(without_internal(key))
+        stored = self.rows.find(validate_values(key))
+        plain = cbor.encode(without_internal(key))
         keys = {each for each in self.waiting if cbor.encode(without_internal(queries.key_of(each))) == plain}
         if stored is None and not keys:
             is_forgotten = held.is_forgotten(self.tx, self.table.no, cbor.encode(dict(key)))
@@ -116,9 +117,11 @@ class TableHistory:
             raise NotFoundError(f"table {self.table.text!r} has no history for {key_text(key)}: {why}")
         if not self.table.has_token:
             return [(each, self.state(each)) for each in (keys if stored is None else [stored.key_bytes])]
-        shown, token = {each.name: key[each.name] for each in self.table.key[:-1]}, self.table.key[-1].name
-        found = token_keys.rows_with_key(self.tx, self.table.no, shown)
-        keys.update(cbor.encode({**shown, token: value}) for value, _ in found)
+        # A hidden last key column, the token, tells apart the rows that have had one id, and sorts them by age.
+        *visible_columns, token = (column.name for column in self.table.key)
+        visible_key = {name: key[name] for name in visible_columns}
+        found = token_keys.rows_with_key(self.tx, self.table.no, visible_key)
+        keys.update(cbor.encode({**visible_key, token: value}) for value, _ in found)
         return [(each, self.state(each)) for each in sorted(keys, key=lambda each: queries.key_of(each)[token])]
 
     def _stored_states(self, after: bytes) -> Iterator[tuple[bytes, RowState]]:
@@ -153,12 +156,12 @@ class TableHistory:
     def current(self, key: Values, state: RowState) -> Values:
         """Return the values of a row's written cells, except those that are still waiting."""
         row = self.rows.get(key) if state.exists else None
-        values = self.rows.recalled(state) if row is None else row.columns
+        values = self.rows.recalled(state) if row is None else row.columns  # a withheld row is read from the log
         waiting = self._waiting_ranks(cbor.encode(dict(key))) if self.waiting else ()
         return {name: values[name] for name in values if name in state.columns and state.columns[name] not in waiting}
 
     def past(self, key: bytes, state: RowState, current: Values, cutoff: Cutoff) -> PastRow:
-        """Return a row without the events that the cutoff excludes."""
+        """Replay a row without the events that the cutoff excludes, and judge whether the result is certain."""
         events = self.events(key)
         kept = [(event.rank, self.cells(event)) for _, event in events if not cutoff.excludes(event.rank)]
         unchanged = {name: rank for name, rank in state.columns.items() if not cutoff.excludes(rank)}
@@ -171,41 +174,48 @@ class TableHistory:
         undone = [event for _, event in events if cutoff.excludes(event.rank)]
         next_ms = undone[0].hlc.physical if undone else 0
 
-        def is_last(rank: Rank | None) -> bool:
+        def is_last_before_cutoff(rank: Rank | None) -> bool:
             return self.completeness.is_last_write(time_of(rank or past.state.tombstone), cutoff.at_ms, next_ms)
 
         if cutoff.excludes(state.tombstone):  # it cleared every column that was not written again
             changed = self.table.columns.keys() - unchanged.keys()
         else:
             changed = (state.columns.keys() & self.table.columns.keys()) - unchanged.keys()
-        doubts = set(filter(None, (self.completeness.doubt_about(event, cutoff.at_ms) for event in undone)))
-        may_be_skipped = self._skips_versions and cutoff.first is None  # an event has a signed version before it
-        if may_be_skipped and skipped_versions.includes(self.tx, (self.table.no, key), cutoff.at_ms):
-            doubts.add(_SKIPPED)
+        doubts = self._doubts_about(key, undone, cutoff)
         logged = {event.rank for event in undone}
         certain = (
             # The winners that are being undone are still in the log.
             all(rank in logged for rank in _ranks(state) if cutoff.excludes(rank))
             and not doubts
             # No missing event can have created or deleted the row, or written a changed cell, before the cutoff.
-            and (bool(unchanged) or is_last(past.state.upsert))
-            and (not past.state.exists or all(is_last(past.state.columns.get(name)) for name in changed))
+            and (bool(unchanged) or is_last_before_cutoff(past.state.upsert))
+            and (not past.state.exists or all(is_last_before_cutoff(past.state.columns.get(name)) for name in changed))
             # Every value is at hand, including the content of large ones.
             and all(name in past.values for name in unchanged if name in self.table.columns)
             and len(values) == len(past.values)
         )
-        certain = certain or self._born_after(key, cutoff)
+        certain = certain or self._was_created_after(key, cutoff)
         if not certain and len(values) < len(past.values):
             self._doubts.add("this device lacks the content of an earlier large value")
         elif not certain:
             self._doubts.update(doubts or self.completeness.warnings(cutoff.at_ms))
         return PastRow(past.state, values, certain, events)
 
+    def _doubts_about(self, key: bytes, undone: list[Event], cutoff: Cutoff) -> set[str]:
+        """Return the reasons why a row's version at the cutoff may never have reached the log."""
+        doubts = {self.completeness.doubt_about(event, cutoff.at_ms) for event in undone} - {""}
+        # The node can miss a version that the application overwrote quickly. That matters only when going back to a
+        # time: going back to just before an event (`first`) always leads to a logged version.
+        may_be_skipped = self._has_skipped_versions and cutoff.first is None
+        if may_be_skipped and skipped_versions.includes(self.tx, (self.table.no, key), cutoff.at_ms):
+            doubts.add(_SKIPPED)
+        return doubts
+
     def warnings(self, at_ms: int) -> list[str]:
         """Say why the past rows read so far, of this time, may be wrong."""
         return [*sorted(self._doubts), *self.completeness.old_peer_warnings(at_ms)]
 
-    def _born_after(self, key: bytes, cutoff: Cutoff) -> bool:
+    def _was_created_after(self, key: bytes, cutoff: Cutoff) -> bool:
         """Return whether the row was created after the cutoff. A token in its key has that time (profile §5.10)."""
         if not self.table.has_token or cutoff.site is not None:
             return False

@@ -80,9 +80,10 @@ def is_id(text: str) -> bool:
 def find(tx: Tx, transaction_id: str) -> LoggedTransaction:
     """Return the transaction with an id, or with an event of that id. The log is searched from its end."""
     if isinstance(transaction_id, str) and is_id(transaction_id):
+        # An id may be abbreviated, so search from its lowest to its highest completion.
         bounds = [id_prefix(bytes.fromhex(transaction_id.ljust(64, digit))) for digit in "0f"]
         for entry in _entries(tx, "id_prefix BETWEEN ? AND ? ORDER BY position DESC LIMIT 1", *bounds):
-            return next(each for each in _split(_run_of(tx, entry)) if each.end >= entry.hlc)
+            return next(each for each in _split_at_pauses(_run_of(tx, entry)) if each.end >= entry.hlc)
     raise NotFoundError(f"this device has no transaction {quoted(str(transaction_id))}: `meshnode history` lists them")
 
 
@@ -92,19 +93,19 @@ def newest_first(tx: Tx, before: LoggedTransaction | None) -> Iterator[LoggedTra
     def of_site(site: bytes) -> Iterator[LoggedTransaction]:
         entries = _walk(tx, site, LAST if before is None else Hlc(before.end.physical + 1, 0), backward=True)
         for at, (_, run) in enumerate(groupby(entries, lambda each: each.run)):
-            # The walk may have begun in the middle of one.
-            found = _split(_run_of(tx, next(run)) if at == 0 and before is not None else run)
-            yield from (each for each in reversed(found) if before is None or _order(each) < _order(before))
+            may_be_cut_off = at == 0 and before is not None  # the walk may have begun in the middle of a run
+            found = _split_at_pauses(_run_of(tx, next(run)) if may_be_cut_off else run)
+            yield from (each for each in reversed(found) if before is None or _sort_key(each) < _sort_key(before))
 
     sites = tx.execute("SELECT site FROM meshnode_sites").fetchall()
-    return merge(*(of_site(site) for (site,) in sites), key=_order, reverse=True)
+    return merge(*(of_site(site) for (site,) in sites), key=_sort_key, reverse=True)
 
 
-def _order(transaction: LoggedTransaction) -> tuple[Hlc, bytes]:
+def _sort_key(transaction: LoggedTransaction) -> tuple[Hlc, bytes]:
     return transaction.end, transaction.site
 
 
-def _split(run: Iterable[_LogEntry]) -> list[LoggedTransaction]:
+def _split_at_pauses(run: Iterable[_LogEntry]) -> list[LoggedTransaction]:
     """Split a run of events into transactions, wherever the application paused."""
     entries = sorted(run)
     mark = mark_of(entries[-1].site, entries[-1].hlc)

@@ -23,7 +23,10 @@ class UnwrittenCells:
         self._file_columns = [column for each in history.definitions if each.file for column in each.columns]
 
     def renamed(self, values: Values) -> Values:
-        """Return the values that a row has under the former names of an adopted file's columns."""
+        """Map each renamed column to the value that the row has under a former name.
+
+        If `title` became `name`, then `{"title": "x"}` gives `{"name": "x"}`.
+        """
         found = {}
         for name, former in self._renames.items():
             earlier, seen = former, {name}
@@ -35,7 +38,7 @@ class UnwrittenCells:
         return found
 
     def successors(self, column: str) -> list[str] | None:
-        """Return the later names of a column that the file has lost, or None if it was dropped."""
+        """Return the names that a column was renamed to: [] if the file still has it, and None if it was dropped."""
         binding = self._binding
         if binding is None or column in binding.columns or column not in binding.once_dropped:
             return []
@@ -43,7 +46,10 @@ class UnwrittenCells:
         return None if set(names).isdisjoint(binding.columns) else names
 
     def may_be_renamed(self, values: Values) -> bool:
-        """Return whether the row has a column that a file has lost, in a migration that this device has not run."""
+        """Return whether the row has a column that some member's file lacks, and that this device saw no migration of.
+
+        That member may have renamed it, and this device cannot tell to what.
+        """
         files = [{column.name for column in each.columns} for each in self._history.definitions if each.file]
         lost = {name for name in values for names in files if name not in names}
         return bool(lost - {*self._renames.values(), *(self._binding.once_dropped if self._binding else ())})
@@ -51,9 +57,13 @@ class UnwrittenCells:
     def clears_migrated(self, past: PastRow, cells: Values) -> bool:
         """Return whether a default would replace a value that a migration computed, and will not compute again."""
         defaulted = cells.keys() - past.values.keys() - self.renamed(past.values).keys()
-        for _, event in past.events if defaulted and self._file_columns else ():
-            written, period = self._history.cells(event) or {}, self._mesh_table.period(event.rank)
+        if not (defaulted and self._file_columns):
+            return False
+        for _, event in past.events:
+            written = self._history.cells(event) or {}
             differs = any(not same_value(written[name], cells[name]) for name in defaulted & written.keys())
+            # A period is a device's time on one schema version. The writes that it starts with are the migration's.
+            period = self._mesh_table.period(event.rank)
             if differs and period is not None and period.starts_with(event.hlc):
                 return True
         return False
