@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
-from meshnode.engine.apply import content_retry, withheld_retry
+from meshnode.engine.apply import content_retry, materialize
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context, Hooks
@@ -138,7 +138,7 @@ class Engine:
         context = self.context
         more = context.transact(lambda tx: purge.step(context, tx) or schema_changes.step(context, tx))
         if not more and context.pending.untried_rows:
-            more = context.transact(lambda tx: withheld_retry.step(context, tx))
+            more = context.transact(lambda tx: materialize.retry_skipped_rows(context, tx))
         if not more and context.pending.waiting_rows:
             more = context.transact(lambda tx: content_retry.step(context, tx))
         return more

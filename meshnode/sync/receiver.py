@@ -21,6 +21,7 @@ Every frame in flight behind a gap would cause the same nak, and each nak a rese
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 
 from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, ProtocolError
@@ -169,3 +170,48 @@ class Receiver:
     def _forget_old_acks(self) -> None:
         for no in sorted(self._acks)[: -STORED_ACK_WINDOWS * WINDOW_FRAMES]:
             del self._acks[no]
+
+
+class EarlyFrames:
+    """Frames waiting for the session to start or for the peer's hello, limited to what a correct peer sends.
+
+    QUIC does not order one stream against another, so events can arrive before the hello.
+    """
+
+    __slots__ = ("_control", "_events")
+
+    def __init__(self) -> None:
+        self._control: list[bytes] = []
+        self._events: list[bytes] = []
+
+    @property
+    def event_bytes(self) -> int:
+        """The size of the buffered event frames."""
+        return sum(map(len, self._events))
+
+    def keep_control_untrusted(self, frames: Sequence[bytes]) -> None:
+        """Buffer control frames. Before our hello, a peer may send only an introduce and a hello."""
+        self._control.extend(frames)
+        if len(self._control) > 2:
+            raise ProtocolError("frames arrived before the hellos were exchanged")
+
+    def keep_events_untrusted(self, frames: Sequence[bytes]) -> None:
+        """Buffer event frames that arrive before the peer's hello: at most an `open` and one window of frames."""
+        self._events.extend(frames)
+        if len(self._events) > WINDOW_FRAMES + 1:
+            raise ProtocolError("too many frames arrived before the hello was read", CloseCode.LIMIT)
+
+    def take_control(self) -> list[bytes]:
+        """Remove and return the buffered control frames."""
+        frames, self._control = self._control, []
+        return frames
+
+    def take_events(self) -> list[bytes]:
+        """Remove and return the buffered event frames."""
+        frames, self._events = self._events, []
+        return frames
+
+    def clear(self) -> None:
+        """Discard all buffered frames."""
+        self._control.clear()
+        self._events.clear()

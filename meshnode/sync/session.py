@@ -33,7 +33,6 @@ from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import FRAME_BYTES, HELLO_BYTES, INTRODUCE_BYTES
 from meshnode.model.hlc import ZERO, beyond_skew
-from meshnode.sync.early_frames import EarlyFrames
 from meshnode.sync.effects import (
     Close,
     Effect,
@@ -60,7 +59,7 @@ from meshnode.sync.handshake import (
     without_skew,
 )
 from meshnode.sync.link_reports import LinkReporter
-from meshnode.sync.receiver import Receiver
+from meshnode.sync.receiver import EarlyFrames, Receiver
 from meshnode.sync.restore_detection import RestoreDetector
 from meshnode.sync.resume import holds_more
 from meshnode.sync.sender import Sender

@@ -21,10 +21,9 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby
 
-from meshnode.engine.apply.batch_state import Signer, Target
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.validation import APPLIED, EventValidator
-from meshnode.engine.apply.watermark_tracker import WatermarkTracker
+from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
 from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
@@ -70,12 +69,13 @@ def commit_events(
     """Validate and apply events in order, and return one result for each. Call within `Context.transact`.
 
     `peer` is the sender, or None for this node; unauthenticated bytes are attributed to it. If `author_stream` is set,
-    the watermarks of the sender's own groups may advance where `whole` says that they are complete. `stage` is that
-    of the catch-up that brought the events.
+    the sender's own watermarks may advance where `whole` allows it. `stage` is that of the catch-up that brought
+    the events.
     """
-    return IngestBatch(context, tx, author_stream=author_stream, scope=scope, peer=peer, whole=whole, stage=stage).run(
-        checked
+    batch = IngestBatch(
+        context, tx, author_stream=author_stream, scope=scope, peer=peer, completeness=whole, stage=stage
     )
+    return batch.run(checked)
 
 
 class IngestBatch:
@@ -89,7 +89,7 @@ class IngestBatch:
         author_stream: bool,
         scope: Scope,
         peer: bytes | None,
-        whole: StreamCompleteness | None = None,
+        completeness: StreamCompleteness | None = None,
         stage: Stage | None = None,
         captured: bool = False,  # the events come from an adopted file, which needs no changeset to show them
         states_only: bool = False,  # the tables already have these values
@@ -99,7 +99,7 @@ class IngestBatch:
         self._tx = tx
         self._peer = peer
         self._stage = stage
-        self._watermarks = WatermarkTracker(context, tx, whole or StreamCompleteness())
+        self._watermarks = WatermarkTracker(context, tx, completeness or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = bool(tx.adopted) and not captured
         detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
@@ -115,7 +115,7 @@ class IngestBatch:
     def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
         """Validate all events, then write the results."""
         results: list[ValidationResult] = []
-        for group, run in groupby(self._reverify(checked), _group):
+        for group, run in groupby(self._reverify(checked), _author_and_table):
             if group is None:
                 results += [self._drop(each) for each in run if isinstance(each, InvalidEvent)]
             else:
@@ -140,7 +140,7 @@ class IngestBatch:
         return ValidationResult(Verdict.DROPPED, refused.reason)
 
     def _validate_group(self, events: Sequence[Event]) -> list[ValidationResult]:
-        """Validate one group's events individually, and apply each run of accepted events together."""
+        """Validate one author's events in one table, and apply each run of accepted events together."""
         signer = self._validator.signer(events[0].site)
         target = self._validator.target(events[0])
         results: list[ValidationResult] = []
@@ -149,12 +149,12 @@ class IngestBatch:
             result = self._validator.judge(event, signer, target)
             results.append(result)
             if result is APPLIED:
-                self._retain(event, signer, target)
+                self._track_kept(event, signer, target)
                 applied.append(event)
             else:
                 self._apply(applied, signer, target)
                 applied = []
-                self._set_aside(event, result, signer, target)
+                self._handle_unapplied(event, result, signer, target)
         self._apply(applied, signer, target)
         return results
 
@@ -164,17 +164,21 @@ class IngestBatch:
         assert target.destination is not None
         clocks = [event.hlc for event in events]
         self._append(events, signer, target, event_log.APPLIED)
-        self._observe(clocks, signer)
+        self._advance_clock(clocks, signer)
         self.rows.add(target.entry, target.destination, *events)
         self._watermarks.settle(signer, target, clocks, advances=True)
 
-    def _set_aside(self, event: Event, result: ValidationResult, signer: Signer, target: Target) -> None:
-        """Handle any verdict other than `applied`."""
+    def _handle_unapplied(self, event: Event, result: ValidationResult, signer: Signer, target: Target) -> None:
+        """Hold, ignore or discard an event that is not applied, and account for it in its author's watermark.
+
+        A rejected event blocks the watermark until it is sent again. The other verdicts are final, but a dropped event
+        counts only if its reason is among `ADVANCING_DROPS`.
+        """
         verdict = result.verdict
         if verdict is Verdict.HELD:
             self._hold(event, signer, target)
         elif verdict is Verdict.BELOW_HORIZON:
-            self._observe([event.hlc], signer)
+            self._advance_clock([event.hlc], signer)
         elif verdict is not Verdict.DUPLICATE:
             self._discard(event, result)
         if verdict is Verdict.REJECTED:
@@ -183,7 +187,7 @@ class IngestBatch:
         elif verdict is not Verdict.DROPPED or result.reason in ADVANCING_DROPS:
             self._watermarks.settle(signer, target, [event.hlc], advances=verdict is not Verdict.DUPLICATE)
 
-    def _retain(self, event: Event, signer: Signer, target: Target) -> None:
+    def _track_kept(self, event: Event, signer: Signer, target: Target) -> None:
         """Make a kept event visible to the rest of the batch, and record notices for anomalies."""
         if self._validator.retain(event, signer):
             self._record_notice("hlc-reuse", event.site, target.entry.text, _describe(event))
@@ -196,17 +200,24 @@ class IngestBatch:
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
         """Give events their log positions, and count them towards the changesets that adopted files wait for."""
         table_no = self._context.tables.number(self._tx, target.entry)
-        self._tx.files_touched |= table_no in self._tx.adopted or state == event_log.HELD  # it may be about to be bound
+        if table_no in self._tx.adopted or state == event_log.HELD:  # a missing table may be about to be adopted
+            self._tx.files_touched = True
         self._log += [
             (self._context.counters.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
-        for event in events if self._counts_changesets else ():
-            for mark in filter(None, self._marks(event, table_no)):
+        if not self._counts_changesets:
+            return
+        for event in events:
+            for mark in filter(None, self._changesets_of(event, table_no)):
                 row = (table_no, event.key_bytes)
                 pending_rows.count_event(self._tx, event.site, event.hlc, mark, row, self._validator.now_ms)
 
-    def _marks(self, event: Event, table_no: int) -> list[Mark | None]:
-        """Return the changesets that an adopted file must show the event with (profile §4.6, §25)."""
+    def _changesets_of(self, event: Event, table_no: int) -> list[Mark | None]:
+        """Return the changesets that must be complete before an adopted file shows the event (profile §4.6, §25).
+
+        One is the transaction that wrote it, or None if it was written alone. The current rows that a catch-up sends
+        count as another.
+        """
         mark = mark_of(event.site, event.hlc)
         if self._stage is Stage.STATE and self._peer is not None:
             return [mark, state_mark(self._peer)]
@@ -218,16 +229,16 @@ class IngestBatch:
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
         """Log an event whose table is missing, and charge it to its author's quota."""
-        self._retain(event, signer, target)
+        self._track_kept(event, signer, target)
         self._append([event], signer, target, event_log.HELD)
-        self._observe([event.hlc], signer)
-        self._watermarks.open(signer, target)
+        self._advance_clock([event.hlc], signer)
+        self._watermarks.track(signer, target)
         signer.held_bytes += len(event.data)
         group = (signer.no, self._context.tables.number(self._tx, target.entry))
         self._held[group] += 1
         self._held_bytes[group] += len(event.data)
 
-    def _observe(self, clocks: Sequence[Hlc], signer: Signer) -> None:
+    def _advance_clock(self, clocks: Sequence[Hlc], signer: Signer) -> None:
         """Merge the events' clocks into the HLC (SSP/1 §12, step 5), except those that it produced itself."""
         if signer.own:
             clocks = [each for each in clocks if each > self._clock]
@@ -263,7 +274,7 @@ class IngestBatch:
         self._validator.finish()
 
 
-def _group(checked: VerificationResult) -> tuple[bytes, str, str] | None:
+def _author_and_table(checked: VerificationResult) -> tuple[bytes, str, str] | None:
     if isinstance(checked, VerifiedEvent):
         event = checked.event
         return event.site, event.schema, event.table

@@ -36,7 +36,10 @@ def admit(
         if not waiting and not any(event.referring for _, event in new):
             admitted[key] = new
             continue
-        ranked = new if local else list(dict([*_load(context, tx, table, waiting), *new]).items())
+        ranked = new
+        if not local:
+            by_rank = dict([*_load(context, tx, table, waiting), *new])  # a replayed event may be in both
+            ranked = list(by_rank.items())
         if (blob_no := _missing_blob(tx, table, row_states.get(tx, table.no, key), ranked)) is not None:
             waiting_rows.add(tx, table.no, key, (rank for rank, _ in new), blob_no)
             continue
@@ -50,7 +53,7 @@ def admit(
 
 
 def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -> Ranked:
-    """Return the waiting events that still count."""
+    """Return the waiting events that are still logged, not revoked, and fit the table's key."""
     found = filter(None, (lookup_event(tx, context.sites, rank) for rank in ranks))
     return [
         (event.rank, event)

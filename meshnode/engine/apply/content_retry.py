@@ -21,7 +21,10 @@ _UNINDEXED: Final = "unindexed_blobs"  # meta key, set by the migration to forma
 
 
 def step(context: Context, tx: Tx) -> bool:
-    """Update the next rows. Return whether more may remain."""
+    """Update the next rows whose content has arrived. Return whether more may remain.
+
+    Some have events that waited to be merged. Others are merged, but were withheld from the table for lack of content.
+    """
     for entry in context.tables.registered(tx):
         if (table := context.destination(tx, entry)) is None:
             continue
@@ -46,7 +49,7 @@ def _has_content(context: Context, tx: Tx, table_no: int, key: bytes) -> bool:
 
 
 def index_old_events(context: Context, tx: Tx) -> None:
-    """Take up the references that an earlier release logged and ignored, and have their rows updated."""
+    """After an upgrade, index the blob references that the earlier release ignored, and queue their rows."""
     if meta.read(tx, _UNINDEXED) is None:
         return
     for position, site_no, table_no, state, event in event_log.with_references(tx):

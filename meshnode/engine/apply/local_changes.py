@@ -42,9 +42,10 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
 
 
 def starting_from(change: LocalChange, defaults: Mapping[str, Cell]) -> list[LocalChange]:
-    """Return an edit of cells that only show these defaults, after a write of the defaults themselves.
+    """Return an edit, preceded by a write of the column defaults that it started from.
 
-    A merge rule takes an unwritten cell for empty, and would otherwise add the default once for each device.
+    A merge rule takes an unwritten cell for empty. If two devices raise a sum from its default of 10 to 11, the result
+    would be 22 instead of 12. Defaults that are themselves zero or empty need no write.
     """
     cells = {name: each for name, each in defaults.items() if each and each not in ("[]", "{}")}
     return [msgspec.structs.replace(change, columns=cells, view=View()), change] if cells else [change]

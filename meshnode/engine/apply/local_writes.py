@@ -36,7 +36,7 @@ from meshnode.model.origin_keys import ORIGIN, may_sign
 from meshnode.model.scope import Scope
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal, plain_name
-from meshnode.model.verdict import Verdict
+from meshnode.model.verdict import ValidationResult, Verdict
 from meshnode.store.blobs import content, large_values
 from meshnode.store.blobs import settings as blob_settings
 from meshnode.store.sqlite.database import Tx
@@ -66,7 +66,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     if any(destination.has_token for _, destination in tables.values()):
         changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
-        _check(change, destination)
+        _check_change(change, destination)
         _check_origin(change, destination, key.site)
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations)
@@ -81,22 +81,27 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
         if event.referring:
             _check_references(tx, event)
     batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None)
-    judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
-    for event, judgement in zip(events, judgements, strict=True):
-        if judgement.reason == "forgotten":
+    results = batch.run([VerifiedEvent(event, context.generation) for event in events])
+    _check_applied(batch, events, results)
+    return [event for event in events if not event.is_annotation]
+
+
+def _check_applied(batch: IngestBatch, events: Sequence[Event], results: Sequence[ValidationResult]) -> None:
+    """Raise if ingest has dropped one of these local events, or a table has refused one of their rows."""
+    for event, result in zip(events, results, strict=True):
+        if result.reason == "forgotten":
             raise UsageError(
                 f"row {key_text(event.key)} of table {plain_name(event.table)!r} is forgotten on this device: run "
                 "`meshnode forget … --undo` first"
             )
-        if judgement.verdict is not Verdict.APPLIED:
-            why = _DROP_MESSAGES.get(judgement.reason or "", judgement.text())
+        if result.verdict is not Verdict.APPLIED:
+            why = _DROP_MESSAGES.get(result.reason or "", result.text())
             raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {why}")
     for entry, row in batch.rows.withheld:
         # A row that was withheld before is not this write's fault.
         if row.reason_before is None:
             shown = key_text(cbor.decode_untrusted(row.key_bytes))
             raise UsageError(f"table {entry.text!r} does not allow row {shown}: {withholding.describe(row.reason)}")
-    return [event for event in events if not event.is_annotation]
 
 
 def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
@@ -128,10 +133,10 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
     count = 0
     while page := sign_drafts(context.key, context.mesh_id, list(islice(drafts, BATCH_EVENTS))):
         batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None, captured=True)
-        judgements = batch.run([VerifiedEvent(event, context.generation) for event in page])
-        for event, judgement in zip(page, judgements, strict=True):
-            if judgement.verdict is not Verdict.APPLIED:
-                raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {judgement.text()}")
+        results = batch.run([VerifiedEvent(event, context.generation) for event in page])
+        for event, result in zip(page, results, strict=True):
+            if result.verdict is not Verdict.APPLIED:
+                raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {result.text()}")
         count += len(page)
     return count
 
@@ -143,15 +148,18 @@ def _with_ancestry(
     rest = iter(changes)
     page = list(islice(rest, BATCH_EVENTS))
     start = start_for_writing(context, tx, page[0][0]) if page else None
-    if start is None:
+    if start is None:  # this site writes no ancestry, for example while a member runs an old release
         yield from chain(page, rest)
         return
     writer = AncestryWriter(context, tx, start, default_view)
     while page:
         rewritten = writer.rewrite([change for _, change in page])
         if rewritten:
-            page = [(at_ms, each) for at, (at_ms, change) in enumerate(page) for each in rewritten.get(at, [change])]
-        yield from page
+            for index, (at_ms, change) in enumerate(page):
+                for each in rewritten.get(index, [change]):
+                    yield at_ms, each
+        else:
+            yield from page
         page = list(islice(rest, BATCH_EVENTS))
 
 
@@ -162,26 +170,31 @@ def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]
     continue in a new changeset.
     """
     clock: ChangesetClock | None = None
-    for change, following in pairwise(chain(changes, [None])):
-        assert change is not None
-        at_ms = change[0]
-        if clock is None and following is None:
-            yield _draft(change[1], context.tick(at_ms), store)
-            return
-        nonce = context.next_position + context.counters.stride.step
-        clock = clock or ChangesetClock(context.site, context.next_hlc(at_ms), nonce)
-        last = following is None or clock.issued == MAX_EVENTS - 1
-        hlc = clock.next(at_ms, last=last)
+    for current, following in pairwise(chain(changes, [None])):
+        assert current is not None
+        at_ms, change = current
+        if clock is None:
+            if following is None:
+                yield _draft(change, context.tick(at_ms), store)
+                return
+            nonce = context.next_position + context.counters.stride.step  # differs in a restored copy
+            clock = ChangesetClock(context.site, context.next_hlc(at_ms), nonce)
+        is_last = following is None or clock.issued == MAX_EVENTS - 1
+        hlc = clock.next(at_ms, last=is_last)
         context.clock = clock.end
-        yield _draft(change[1], hlc, store)
-        if last:
+        yield _draft(change, hlc, store)
+        if is_last:
             clock = None
 
 
 def _with_tokens(
     context: Context, tx: Tx, changes: Sequence[LocalChange], tables: Sequence[tuple[TableEntry, ReplicatedTable]]
 ) -> list[LocalChange]:
-    """Turn plain table names and ids into those that replicate (profile §5.10)."""
+    """Turn plain table names and ids into those that replicate (profile §5.10).
+
+    Two devices can give different rows the same automatic id, so such a key also has a *token*. An existing row's token
+    is looked up, and a new row gets a fresh one.
+    """
     token = birth_token(context.env.wall_ms(), context.env.random_bytes(4))
     return [
         msgspec.structs.replace(
@@ -200,7 +213,7 @@ def _store_within_quota(tx: Tx, value: str | bytes) -> LargeValue:
 
 
 def _check_references(tx: Tx, event: Event) -> None:
-    """Raise NotFoundError for a large value without content, or an attachment that this device has not heard of."""
+    """Raise NotFoundError for a large value without content, or an attachment that is unknown on this device."""
     for name, each in event.references().items():
         found = content.find(tx, blob_of(each))
         if found is None or (found.missing and isinstance(each, LargeValue)):
@@ -210,7 +223,7 @@ def _check_references(tx: Tx, event: Event) -> None:
             )
 
 
-def _check(change: LocalChange, destination: ReplicatedTable) -> None:
+def _check_change(change: LocalChange, destination: ReplicatedTable) -> None:
     """Reject a bad key, column or value. An unknown column is ignored in a peer's event, but is an error here."""
     if not destination.resolves(change.key):
         named = ", ".join(
@@ -220,7 +233,7 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
             f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
             f"got {key_text(change.key) or 'an empty key'}"
         )
-    if change.columns is None or destination.accepted(change.columns) is change.columns:
+    if change.columns is None or destination.accepted(change.columns) is change.columns:  # nothing was left out
         return
     for name, value in change.columns.items():
         if name in destination.key_names:

@@ -34,8 +34,7 @@ from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.log import changes, notices
-from meshnode.store.log import held as waiting
+from meshnode.store.log import changes, held, notices
 from meshnode.store.log.changes import RowEffect
 from meshnode.store.log.event_log import NewEvent
 from meshnode.store.sqlite.database import Tx
@@ -44,11 +43,13 @@ from meshnode.store.tables import pending_rows, row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.previous_values import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter
+from meshnode.store.tables.withholding import Cause
 
 Old: TypeAlias = Mapping[bytes, dict[str, Any]]
 """Previous column values, by encoded row key."""
 
 _FULL_ROW: Final = frozenset((changes.RESURRECT, changes.SHOW))  # these changes carry the full row
+SKIPPED_ROWS_PER_STEP: Final = 16  # small, so that a rollback wastes little work
 
 
 class Materializer:
@@ -94,7 +95,7 @@ class Materializer:
 
         Change feed entries may refer to the `logged` events instead of repeating their values.
         """
-        self._positions = {each[4].event_id: each[0] for each in logged}
+        self._positions = {event.event_id: position for position, _, _, _, event in logged}
         for entry, destination, events in self._tables.values():
             if self._has_references or waiting_rows.exist(self._tx, destination.no):
                 events = admit(self._context, self._tx, destination, events, local=self._local)
@@ -103,32 +104,33 @@ class Materializer:
         if self._detector is not None:
             self._detector.finish()
         if self._ignored:
-            waiting.count_ignored(self._tx, self._ignored, now_ms)
+            held.count_ignored(self._tx, self._ignored, now_ms)
             self._note_drift(now_ms)
 
     def _write_table(self, entry: TableEntry, destination: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
+        """Merge one table's events, given by row key, into its rows. These are steps 2 to 5 above."""
         stored = row_states.load_packed(self._tx, destination.no, list(events))
         states = {key: (row_states.unpack_state(packed), reason) for key, packed, reason in stored}
         Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
         names = [column.name for column in destination.key]
         detector = self._detector
         writes = []
-        seen_before: list[tuple[MergedRow, RowState]] = []  # visible rows that change, with their previous state
+        changing: list[tuple[MergedRow, RowState]] = []  # visible rows that change, with their previous state
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
-            fold = self._fold(destination, before and before.copy(), ranked)
+            fold = self._merge_events(destination, before and before.copy(), ranked)
             if before and detector and detector.may_conflict(destination.no, key_bytes, before, ranked):
-                detector.add(entry, key_bytes, before, _applied(destination, ranked))
-            if fold.touched or reason is not None:
+                detector.add(entry, key_bytes, before, _conflict_candidates(destination, ranked))
+            if fold.touched or reason is not None:  # a withheld row is retried even if its state is unchanged
                 key = ranked[0][1].key or {}
                 write = MergedRow(key_bytes, tuple(map(key.get, names)), fold, reason)
                 writes.append(write)
                 if before and write.shown and fold.changed:
-                    seen_before.append((write, before))
+                    changing.append((write, before))
             elif fold.state.exists and fold.state.tombstone is not None:
                 # Even a write that has lost can show that the row was inserted again (`whole_rows.py`).
                 pending_rows.add(self._tx, [(destination.no, key_bytes)])
-        old = {} if self._states_only else self._old_values(destination, seen_before)
+        old = {} if self._states_only else self._old_values(destination, changing)
         self._write_rows(destination, writes, stored)
         self._note_changes(entry, destination, writes, events, old)
 
@@ -170,16 +172,17 @@ class Materializer:
         written = {each.key_bytes for each in writes}
         rows = [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes]
         row_states.replace(self._tx, destination.no, [packed for key, packed, _ in stored if key in written], rows)
-        allowed = False
+        any_shown_again = False
         for each in writes:
             if each.reason is None and each.lost:
                 report_lost_row(context, self._tx, destination, each)
             if each.reason is None and each.reason_before:
-                allowed = True
-        if allowed and not row_states.any_withheld(self._tx, destination.no):
+                any_shown_again = True
+        if any_shown_again and not row_states.any_withheld(self._tx, destination.no):
             notices.end(self._tx, "withheld", table=destination.text)
 
-    def _fold(self, destination: ReplicatedTable, state: RowState | None, ranked: Ranked) -> RowFold:
+    def _merge_events(self, destination: ReplicatedTable, state: RowState | None, ranked: Ranked) -> RowFold:
+        """Apply a row's events to its state, leaving out the columns that the table does not accept."""
         fold = RowFold(state)
         for rank, event in ranked:
             columns = event.columns
@@ -205,7 +208,7 @@ class Materializer:
         for entry, _, _ in self._tables.values():
             if not any(table_no == entry.no for table_no, _, _ in self._ignored):
                 continue
-            drifting = waiting.ignored_since(self._tx, entry.no or 0, now_ms - SCHEMA_DRIFT_MS, now_ms)
+            drifting = held.ignored_since(self._tx, entry.no or 0, now_ms - SCHEMA_DRIFT_MS, now_ms)
             if drifting:
                 sample = f"peers keep writing columns that this table does not have: {', '.join(drifting)[:300]}"
                 self._context.record_notice(self._tx, "schema-drift", None, sample, table=entry.text)
@@ -246,7 +249,7 @@ class Materializer:
         cleared: list[str] = []
         partial = False
         if op not in changes.HIDES:
-            values = _values(write, destination)
+            values = _changed_values(write, destination)
             cleared = _cleared(op, write, destination)
             partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.fold.state))
             if not old.keys() <= values.keys():
@@ -279,7 +282,7 @@ class Materializer:
             self._context.record_notice(self._tx, "partial", None, sample, table=entry.text)
 
 
-def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
+def _conflict_candidates(destination: ReplicatedTable, ranked: Ranked) -> Applied:
     """Return the writes, reduced to the application's columns that the table accepts and that can conflict."""
 
     def reduced(columns: Mapping[str, Cell]) -> dict[str, Cell]:
@@ -314,9 +317,10 @@ def _operation(write: MergedRow) -> str | None:
     return changes.UPSERT if fold.changed else None
 
 
-def _values(write: MergedRow, destination: ReplicatedTable) -> dict[str, Cell]:
+def _changed_values(write: MergedRow, destination: ReplicatedTable) -> dict[str, Cell]:
     """Return the changed columns, or all columns if the row was not in the table."""
     values = write.fold.values
+    # For a row that returns, the other values were `recalled` from the log, or are `lost` with their events.
     if not write.recalled and not write.lost:
         return values
     whole = {**dict.fromkeys(write.lost), **write.recalled, **values}
@@ -337,3 +341,24 @@ def _cleared(op: str, write: MergedRow, destination: ReplicatedTable) -> list[st
 def _may_be_partial(entry: TableEntry, state: RowState) -> bool:
     """Return whether writes newer than the row's tombstone may lie below the horizon (SSP/1 §13.4)."""
     return state.tombstone is not None and hlc_of_rank(state.tombstone) < entry.horizon
+
+
+def retry_skipped_rows(context: Context, tx: Tx) -> bool:
+    """Retry the next rows that were skipped because others caused rollbacks. Return whether more may remain.
+
+    When triggers abort a job too often with RAISE(ROLLBACK), the job skips the rest of that table (profile §5). Each
+    call here has the same rollback limit and settles at least the rows that aborted it, so the work is bounded by the
+    number of rows. After a restart, all withheld rows are retried.
+    """
+    for entry in context.tables.registered(tx):
+        destination = context.destination(tx, entry)
+        if destination is None:
+            continue  # its withheld rows are retried once the table is usable
+        keys = row_states.withheld_because(tx, destination.no, Cause.UNTRIED, SKIPPED_ROWS_PER_STEP)
+        if keys:
+            materializer = Materializer(context, tx)
+            materializer.retry(entry, destination, keys)
+            materializer.write(context.env.wall_ms())
+            return True
+    context.pending.untried_rows = False
+    return False

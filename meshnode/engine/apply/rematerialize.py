@@ -41,7 +41,7 @@ Shown: TypeAlias = Mapping[str, tuple[Any, bool]]
 """For each column, its value in the table and whether that equals the column's default."""
 
 _COLUMNS_AT_ONCE: Final = 500
-_CLOSING: Final = {'"': '"', "`": "`", "[": "]"}
+_CLOSING_QUOTES: Final = {'"': '"', "`": "`", "[": "]"}
 _KEYWORDS: Final = frozenset(("NULL", "TRUE", "FALSE", "CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"))
 _REBUILT: Final = "rebuilt"  # a placeholder withholding reason that forces a full row write
 
@@ -101,8 +101,8 @@ class Rematerializer:
                 found = self._tx.execute(self._select([(column, False) for column in part]), key).fetchone()
             if found is None:
                 return None
-            pairs = zip(found[0::2], found[1::2], strict=False)
-            shown.update({column.name: (value, bool(same)) for column, (value, same) in zip(part, pairs, strict=False)})
+            for column, value, is_default in zip(part, found[0::2], found[1::2], strict=False):
+                shown[column.name] = value, bool(is_default)
         return shown
 
     def _select(self, columns: Sequence[tuple[Column, bool]]) -> str:
@@ -127,83 +127,87 @@ class Rematerializer:
         """Write the rows that differ and their change feed entries. Return the number of rows written."""
         to_report: list[tuple[RowUpdate, MergedRow, Shown | None]] = []
         writes: list[MergedRow] = []
-        for each in updates:
-            shown = self.shown(each.key)
-            fold = self._row_to_write(each, shown)
+        for update in updates:
+            shown = self.shown(update.key)
+            fold = self._row_to_write(update, shown)
             if fold is not None:
                 # The writer rewrites a previously withheld row in full, so present every row as one.
-                reason_before = _REBUILT if each.reason is None else each.reason
-                lost = self._null_lost_columns(each, fold)
-                writes.append(MergedRow(each.key_bytes, each.key, fold, reason_before, lost=lost))
-                to_report.append((each, writes[-1], shown))
-            elif each.after != each.before:
+                reason_before = _REBUILT if update.reason is None else update.reason
+                lost = self._null_lost_columns(update, fold)
+                writes.append(MergedRow(update.key_bytes, update.key, fold, reason_before, lost=lost))
+                to_report.append((update, writes[-1], shown))
+            elif update.after != update.before:
                 # Only the state differs, but the change feed distinguishes a NULL left by a delete from an unset cell.
-                to_report.append((each, MergedRow(each.key_bytes, each.key, self._fold(each, {})), shown))
+                to_report.append(
+                    (update, MergedRow(update.key_bytes, update.key, self._as_full_write(update, {})), shown)
+                )
         sites, barred = self._context.sites, self._context.pending.barred  # rows that have caused rollbacks
         TableWriter(self._tx, self._context.env.sqlite, self._table, sites, barred).write(writes)
         self._save_states(updates, {write.key_bytes: write.reason for write in writes})
-        entries = [self._feed_entry(each, write, shown) for each, write, shown in to_report]
+        entries = [self._feed_entry(update, write, shown) for update, write, shown in to_report]
         changes.append(self._tx, [entry for entry in entries if entry is not None])
         return len(writes)
 
     def _save_states(self, updates: Sequence[RowUpdate], reasons: Mapping[bytes, str | None]) -> None:
         """Store the states that changed. A row with neither a write nor a delete left has no state."""
-        no = self._table.no
-        empty = [each for each in updates if not each.after.exists and each.after.tombstone is None]
-        row_states.remove(self._tx, no, [each.key_bytes for each in empty if each.before is not None])
-        kept = [each for each in updates if each.after.exists or each.after.tombstone is not None]
-        stored = [
-            (no, each.key_bytes, each.after.pack(), reasons.get(each.key_bytes, each.reason))
-            for each in kept
-            if each.after != each.before or reasons.get(each.key_bytes, each.reason) != each.reason
-        ]
-        row_states.save(self._tx, stored)
+        removed, changed = [], []
+        for update in updates:
+            reason = reasons.get(update.key_bytes, update.reason)
+            if not update.after.exists and update.after.tombstone is None:
+                if update.before is not None:
+                    removed.append(update.key_bytes)
+            elif update.after != update.before or reason != update.reason:
+                changed.append((self._table.no, update.key_bytes, update.after.pack(), reason))
+        row_states.remove(self._tx, self._table.no, removed)
+        row_states.save(self._tx, changed)
 
     # --- Comparison
 
-    def _row_to_write(self, each: RowUpdate, shown: Shown | None) -> RowFold | None:
+    def _row_to_write(self, update: RowUpdate, shown: Shown | None) -> RowFold | None:
         """Return the full row to write, or None if the table already matches."""
-        after = each.after
-        if not after.exists:
-            return self._fold(each, {}) if shown is not None or each.reason is not None else None
-        if each.reason is None and shown is not None and self._agrees(each, shown):
+        after = update.after
+        if not after.exists:  # delete it if the table has it, or it is marked as withheld
+            return self._as_full_write(update, {}) if shown is not None or update.reason is not None else None
+        if update.reason is None and shown is not None and self._matches_table(update, shown):
             return None
-        values: dict[str, Cell] = dict(each.values)
-        lost: dict[str, Rank] = {}
+        values: dict[str, Cell] = dict(update.values)
+        from_log: dict[str, Rank] = {}
         for name, rank in after.columns.items():
             if name in values or name not in self._table.columns:
                 continue
-            if each.reason is not None or (hlc_of_rank(rank) >= self._entry.horizon and shown is None):
-                lost[name] = rank  # a withheld row's values exist only in the log, even below the horizon
+            is_withheld = update.reason is not None  # its values exist only in the log, even below the horizon
+            above_horizon = hlc_of_rank(rank) >= self._entry.horizon
+            if is_withheld or (shown is None and above_horizon):
+                from_log[name] = rank
             elif shown is not None:
                 value = shown[name][0]
                 unreadable = isinstance(value, UnreadableText)
                 values[name] = bytes(value) if unreadable else value
-                if (unreadable or self._is_suspect(shown, name)) and hlc_of_rank(rank) >= self._entry.horizon:
-                    lost[name] = rank
-        values.update(lookup_values(self._tx, self._context.sites, lost))
-        return self._fold(each, values)
+                if above_horizon and (unreadable or self._is_suspect(shown, name)):
+                    from_log[name] = rank
+        values.update(lookup_values(self._tx, self._context.sites, from_log))
+        return self._as_full_write(update, values)
 
-    def _fold(self, each: RowUpdate, values: dict[str, Cell]) -> RowFold:
+    def _as_full_write(self, update: RowUpdate, values: dict[str, Cell]) -> RowFold:
         """Present a target state to the table writer as if a delete had come first, so that other cells are cleared."""
-        fold = RowFold(each.after)
-        fold.existed = each.before is not None and each.before.exists
+        fold = RowFold(update.after)
+        fold.existed = update.before is not None and update.before.exists
         fold.tombstone_moved = True
         fold.values = values
         return fold
 
-    def _null_lost_columns(self, each: RowUpdate, fold: RowFold) -> tuple[str, ...]:
+    def _null_lost_columns(self, update: RowUpdate, fold: RowFold) -> tuple[str, ...]:
         """Set columns whose winning event is gone to NULL, and return their names."""
-        lost = tuple(name for name in each.after.columns if name in self._table.columns and name not in fold.values)
-        fold.values = {**dict.fromkeys(each.after.columns), **fold.values}
+        lost = tuple(name for name in update.after.columns if name in self._table.columns and name not in fold.values)
+        fold.values = {**dict.fromkeys(update.after.columns), **fold.values}
         return lost
 
-    def _agrees(self, each: RowUpdate, shown: Shown) -> bool:
+    def _matches_table(self, update: RowUpdate, shown: Shown) -> bool:
         """Return whether the table matches the target state. NULLs and defaults are checked against the log."""
         if self._anew:
             return False
-        after = each.after
-        before = each.before.columns if each.before is not None else {}
+        after = update.after
+        before = update.before.columns if update.before is not None else {}
         suspects: dict[str, Rank] = {}
         for name, column in self._table.columns.items():
             value, is_default = shown[name]
@@ -221,12 +225,8 @@ class Rematerializer:
                 suspects[name] = rank
         if not suspects:
             return True
-        columns, recalled = self._table.columns, self._logged_values(suspects)
-        return all(_alike(columns[name], value, shown[name][0]) for name, value in recalled.items())
-
-    def _logged_values(self, suspects: Mapping[str, Rank]) -> Mapping[str, Cell]:
-        """Read the values of suspect cells from the log."""
-        return lookup_values(self._tx, self._context.sites, suspects)
+        logged = lookup_values(self._tx, self._context.sites, suspects)
+        return all(_stores_as(self._table.columns[name], value, shown[name][0]) for name, value in logged.items())
 
     def _is_suspect(self, shown: Shown, name: str) -> bool:
         """Return whether dropping and re-adding the column would have produced its current value."""
@@ -235,54 +235,62 @@ class Rematerializer:
 
     # --- Change feed
 
-    def _feed_entry(self, each: RowUpdate, write: MergedRow, shown: Shown | None) -> changes.ChangeRow | None:
+    def _feed_entry(self, update: RowUpdate, write: MergedRow, shown: Shown | None) -> changes.ChangeRow | None:
         """Return a row's change feed entry, or None if readers see no difference. Report withheld or partial rows."""
-        existed = write.fold.existed and each.reason is None
+        was_visible = write.fold.existed and update.reason is None
         if write.reason is not None:
-            sample = f"row {key_text(each.key)} is withheld: {withholding.describe(write.reason)}"
+            sample = f"row {key_text(update.key)} is withheld: {withholding.describe(write.reason)}"
             self._context.record_notice(self._tx, "withheld", None, sample, table=self._entry.text)
-        op = self._operation(each, write)
-        exists = write.reason is None and each.after.exists
-        if not exists and not existed:
+        op = self._operation(update, write)
+        is_visible = write.reason is None and update.after.exists
+        if not is_visible and not was_visible:
             return None
-        rank = each.after.upsert or each.after.tombstone or (each.before and each.before.upsert) or b""
-        old = _previous_values(each, shown, self._table) if existed and shown is not None else {}
+        rank = update.after.upsert or update.after.tombstone or (update.before and update.before.upsert) or b""
+        old = _previous_values(update, shown, self._table) if was_visible and shown is not None else {}
         change = RowEffect(
-            op, each.key_bytes, {}, [], rank[SITE_OF_RANK], *hlc_of_rank(rank), each.partial, not exists, old=old
+            op,
+            update.key_bytes,
+            {},
+            [],
+            rank[SITE_OF_RANK],
+            *hlc_of_rank(rank),
+            update.partial,
+            not is_visible,
+            old=old,
         )
-        if exists:
+        if is_visible:
             if write.lost:
                 report_lost_row(self._context, self._tx, self._table, write)
-            before = each.before if existed and each.before is not None else RowState()
-            change = self._with_columns(change, each, write, before, (existed and shown) or {})
+            before = update.before if was_visible and update.before is not None else RowState()
+            change = self._with_columns(change, update, write, before, shown if was_visible and shown else {})
             changed = change.values or change.cleared or change.unmaterialized
-            if existed and shown is not None and not changed:
+            if was_visible and shown is not None and not changed:
                 return None  # only a default in an unwritten column changed, which readers are not shown
         return changes.row(self._context.counters.allocate_change(), self._table.no, change)
 
-    def _operation(self, each: RowUpdate, write: MergedRow) -> str:
+    def _operation(self, update: RowUpdate, write: MergedRow) -> str:
         """Return the kind of change that the change feed reports for a rewritten row."""
-        if write.reason is not None and each.after.exists:
+        if write.reason is not None and update.after.exists:
             return changes.WITHHOLD
-        if self._taken_back and each.after != each.before:
+        if self._taken_back and update.after != update.before:
             return changes.PURGED
-        if not each.after.exists:
+        if not update.after.exists:
             return changes.DELETE
-        return changes.SHOW if each.reason is not None and write.fold.existed else changes.UPSERT
+        return changes.SHOW if update.reason is not None and write.fold.existed else changes.UPSERT
 
     def _with_columns(
-        self, change: RowEffect, each: RowUpdate, write: MergedRow, before: RowState, shown: Shown
+        self, change: RowEffect, update: RowUpdate, write: MergedRow, before: RowState, shown: Shown
     ) -> RowEffect:
         """Complete a change with the columns that differ from `shown` or no longer have a value."""
         known = self._table.columns
         values = {
             name: value
             for name, value in write.fold.values.items()
-            if name in known and not (name in shown and _alike(known[name], value, shown[name][0]))
+            if name in known and not (name in shown and _stores_as(known[name], value, shown[name][0]))
         }
         were_cleared, were_unmaterialized = set(before.cleared(known)), set(before.unmaterialized(known))
-        cleared = [name for name in each.after.cleared(known) if name not in were_cleared]
-        unmaterialized = tuple(name for name in each.after.unmaterialized(known) if name not in were_unmaterialized)
+        cleared = [name for name in update.after.cleared(known) if name not in were_cleared]
+        unmaterialized = tuple(name for name in update.after.unmaterialized(known) if name not in were_unmaterialized)
         return msgspec.structs.replace(
             change,
             values=values,
@@ -293,9 +301,9 @@ class Rematerializer:
         )
 
 
-def _previous_values(each: RowUpdate, shown: Shown, table: ReplicatedTable) -> dict[str, Any]:
+def _previous_values(update: RowUpdate, shown: Shown, table: ReplicatedTable) -> dict[str, Any]:
     """Return the values that events had given a row before it was rewritten, for the change feed."""
-    held = NOTHING if each.before is None else written_columns(each.before, table)
+    held = NOTHING if update.before is None else written_columns(update.before, table)
     return old_values(((name, value) for name, (value, _) in shown.items()), held)
 
 
@@ -313,7 +321,7 @@ def _shown_sql(column: Column, *, compared: bool) -> str:
 def _default_sql(text: str) -> str:
     """Convert a default to an expression. An identifier is a string in DEFAULT, but a column in a query."""
     word = text.strip()
-    if word[:1] in _CLOSING and word[-1:] == _CLOSING[word[:1]]:
+    if word[:1] in _CLOSING_QUOTES and word[-1:] == _CLOSING_QUOTES[word[:1]]:
         end = word[-1]
         word = word[1:-1].replace(end + end, end)
     elif not word.isidentifier() or word.upper() in _KEYWORDS:
@@ -321,7 +329,7 @@ def _default_sql(text: str) -> str:
     return "'" + word.replace("'", "''") + "'"
 
 
-def _alike(column: Column, value: Cell, shown: Any) -> bool:
+def _stores_as(column: Column, value: Cell, shown: Any) -> bool:
     """Return whether storing `value` could yield `shown`. Affinity changes the type, but rarely the text."""
     if isinstance(value, LargeValue):
         return value.stands_for(shown)

@@ -10,8 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.batch_state import Signer, Target
-from meshnode.engine.apply.watermark_tracker import WatermarkTracker
+from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
 from meshnode.engine.core.context import Context
 from meshnode.limits import HELD_BYTES_PER_SITE
 from meshnode.model import verdict as reasons
@@ -43,10 +42,10 @@ class EventValidator:
     """Validates the events of one batch, in order, inside its transaction."""
 
     def __init__(
-        self, context: Context, tx: Tx, scope: Scope, author: bytes | None, progress: WatermarkTracker, *, local: bool
+        self, context: Context, tx: Tx, scope: Scope, author: bytes | None, tracker: WatermarkTracker, *, local: bool
     ) -> None:
         self._context = context
-        self._progress = progress
+        self._watermarks = tracker
         self._tx = tx
         self._scope = scope
         self._author = author
@@ -65,7 +64,7 @@ class EventValidator:
                 site,
                 number,
                 own=site == self._context.site,
-                streams=site == self._author,
+                is_own_stream=site == self._author,
                 retired=self._membership.retired(site) is not None,
                 newest=self._context.newest.get(self._tx, number),
                 untracked=watermarks.load(self._tx, number, watermarks.UNTRACKED),
@@ -119,36 +118,40 @@ class EventValidator:
         """Track an event that this batch appends. Return whether another event has the same clock (profile §4)."""
         hlc = event.hlc
         if signer.newest is None or hlc > signer.newest:
-            signer.newest, signer.pending[hlc] = hlc, (event.event_id,)
+            signer.newest = hlc
+            signer.appended[hlc] = (event.event_id,)
             return False
-        others = signer.pending.get(hlc, ())
-        signer.pending[hlc] = (*others, event.event_id)
-        if others or signer.gap[0] <= hlc < signer.gap[1]:
-            return bool(others)
-        # A backlog sorts below the live event that overtook it. Cache the gap to avoid one lookup per event.
-        following = event_log.clock_from(self._tx, signer.no, hlc)
-        signer.gap = (hlc, following or signer.newest)
-        return following == hlc
+        same_clock = signer.appended.get(hlc, ())
+        signer.appended[hlc] = (*same_clock, event.event_id)
+        if same_clock:
+            return True
+        if signer.empty_range[0] <= hlc < signer.empty_range[1]:
+            return False
+        # A whole backlog may be older than one event that was sent ahead of it. Remember that the log has nothing
+        # from here to its next event, to avoid one lookup per event.
+        next_logged = event_log.clock_from(self._tx, signer.no, hlc)
+        signer.empty_range = (hlc, next_logged or signer.newest)
+        return next_logged == hlc
 
     def finish(self) -> None:
         """Cache each signer's highest clock for later batches."""
         for signer in self._signers.values():
-            if signer.newest is not None and signer.pending:
+            if signer.newest is not None and signer.appended:
                 self._context.newest.observe(signer.no, signer.newest)
 
     def record_own_returned(self) -> None:
         """Mark this node's events that a peer returned, so that conflict detection does not treat them as new."""
         own = self._signers.get(self._context.site)
-        if own is not None and own.pending:
-            replay_bounds.record(self._tx, own.no, max(own.pending))
+        if own is not None and own.appended:
+            replay_bounds.record(self._tx, own.no, max(own.appended))
 
     def is_known(self, event: Event, signer: Signer) -> bool:
         """Return whether the event is already in this batch or in the log (SSP/1 §12, step 4)."""
         if signer.newest is None or event.hlc > signer.newest:
             return False
-        if event.event_id in signer.pending.get(event.hlc, ()):
+        if event.event_id in signer.appended.get(event.hlc, ()):
             return True
-        if signer.gap[0] <= event.hlc < signer.gap[1]:
+        if signer.empty_range[0] <= event.hlc < signer.empty_range[1]:
             return False
         return any(data == event.data for _, data in event_log.find(self._tx, signer.no, event.hlc, event.event_id))
 
@@ -163,4 +166,4 @@ class EventValidator:
         if signer.held_bytes < 0:
             signer.held_bytes = held.held_bytes(self._tx, signer.no)
         fits = signer.held_bytes + len(event.data) <= HELD_BYTES_PER_SITE
-        return fits and self._progress.may_open(signer, target)
+        return fits and self._watermarks.may_track(signer, target)

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshnode.engine.apply.batch_state import Signer, Target
+import msgspec
+
 from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
@@ -22,15 +23,42 @@ from meshnode.store.log.watermarks import UNTRACKED, Group
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import deleted_values
+from meshnode.store.tables.definition import ReplicatedTable
+
+
+class Signer(msgspec.Struct):
+    """The state of one event author while a batch is validated."""
+
+    site: bytes
+    no: int
+    own: bool  # this node itself
+    is_own_stream: bool  # this batch is the site's own stream, so its watermarks may advance
+    retired: bool
+    newest: Hlc | None  # highest clock in the log, this batch included
+    appended: dict[Hlc, tuple[bytes, ...]] = {}  # ids appended by this batch, by clock
+    empty_range: tuple[Hlc, Hlc] = (ZERO, ZERO)  # a half-open range of clocks known to be absent from the log
+    held_bytes: int = -1  # size of its events that wait for a missing table; -1: not looked up yet
+    unknown_groups: int = -1  # number of unregistered tables in which it has a watermark row; -1 likewise
+    untracked: Group | None = None  # rejections in all of the site's untracked groups
+
+
+class Target(msgspec.Struct):
+    """The state of one table while a batch is validated, with each author's progress in it."""
+
+    entry: TableEntry
+    oldest_ms: int  # older events are dropped (scope, class and replay budget)
+    destination: ReplicatedTable | None
+    groups: dict[int, Group | None] = {}  # by site number; None: nothing stored
+    is_complete: dict[int, bool] = {}  # by site number: whether the group is complete
 
 
 class WatermarkTracker:
     """Collects settled and rejected events per group, and writes each group once."""
 
-    def __init__(self, context: Context, tx: Tx, whole: StreamCompleteness) -> None:
+    def __init__(self, context: Context, tx: Tx, completeness: StreamCompleteness) -> None:
         self._context = context
         self._tx = tx
-        self._whole = whole
+        self._completeness = completeness
         self._groups: list[Group] = []
         self._streamed: dict[int, tuple[TableEntry, bytes, Hlc]] = {}  # the sender's last own event, by table number
         self._untracked: dict[int, Group] = {}  # changed summaries of untracked groups, by site number
@@ -40,34 +68,35 @@ class WatermarkTracker:
 
         With `advances`, they also raise the watermark, if they came on their author's own stream without a gap.
         """
-        reaches = advances and signer.streams and self._is_complete(signer, target)
+        raises_watermark = advances and signer.is_own_stream and self._is_complete(signer, target)
         if signer.untracked is not None and signer.untracked.is_open:
             signer.untracked.settle(*clocks)
             self._untracked[signer.no] = signer.untracked
-        group = self.open(signer, target) if reaches else self._find(signer, target)
+        group = self.track(signer, target) if raises_watermark else self._find(signer, target)
         if group is None:
             return
         if group.is_open:
             group.settle(*clocks)
-        if reaches:
+        if raises_watermark:
             group.reach(max(clocks))
             if not signer.own:
                 self._streamed[group.table_no] = target.entry, signer.site, max(clocks)
 
     def _is_complete(self, signer: Signer, target: Target) -> bool:
         """Return whether the group has no gaps: the policy accepts all of it and the stream is complete."""
-        whole = target.whole.get(signer.no)
-        if whole is None:
-            entry = target.entry
-            takes = signer.own or self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
-            whole = target.whole[signer.no] = takes and self._whole.is_complete_for(
-                signer.site, entry.schema, entry.name
+        if signer.no not in target.is_complete:
+            schema, name = target.entry.schema, target.entry.name
+            accepts_all = signer.own or self._context.policy.accepts_full_history(
+                schema, name, target.entry.table_class
             )
-        return whole
+            target.is_complete[signer.no] = accepts_all and self._completeness.is_complete_for(
+                signer.site, schema, name
+            )
+        return target.is_complete[signer.no]
 
     def reject(self, signer: Signer, target: Target, hlc: Hlc) -> None:
         """Keep the watermark below a rejected event, which the peer will resend."""
-        group = self.open(signer, target)
+        group = self.track(signer, target)
         if group is None:
             signer.untracked = self._untracked[signer.no] = signer.untracked or Group(signer.no, UNTRACKED)
             signer.untracked.reject(hlc)
@@ -76,14 +105,14 @@ class WatermarkTracker:
             group.advance(held=target.destination is None or self._may_have_untracked_rejection(signer, group))
         group.reject(hlc)
 
-    def open(self, signer: Signer, target: Target) -> Group | None:
+    def track(self, signer: Signer, target: Target) -> Group | None:
         """Start tracking a group and return it, or return None if the site has too many unknown tables.
 
         An untracked group has no watermark. Rejections in all of a site's untracked groups are summarized together, so
         that a group tracked later cannot advance past them.
         """
         group = self._find(signer, target)
-        if group is None and self.may_open(signer, target):
+        if group is None and self.may_track(signer, target):
             number = self._context.tables.number(self._tx, target.entry)
             group = target.groups[signer.no] = Group(signer.no, number, changed=True)
             self._groups.append(group)
@@ -91,7 +120,7 @@ class WatermarkTracker:
                 signer.unknown_groups += 1
         return group
 
-    def may_open(self, signer: Signer, target: Target) -> bool:
+    def may_track(self, signer: Signer, target: Target) -> bool:
         """Return whether a group may be tracked. Groups of unknown tables are limited per site (profile §6)."""
         if target.entry.registered or self._find(signer, target) is not None:
             return True

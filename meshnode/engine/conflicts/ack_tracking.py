@@ -17,7 +17,7 @@ from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.stream_state import Settlement
 
-_CARRYING: Final = (
+_EVIDENCE_FRAMES: Final = (
     outbound_stream.EVENTS,
     outbound_stream.EVENTS_RESENT,
     outbound_stream.LIVE,
@@ -41,32 +41,33 @@ def record_acks(
     `idle` means that nothing else is in flight. If no resend is pending either, the peer also has every event before
     the recorded ranges. This fills in the history from before recording began or was reset.
     """
-    if all(row.items.kind not in _CARRYING for row, _ in settled):
+    if all(row.items.kind not in _EVIDENCE_FRAMES for row, _ in settled):
         return []
     now_ms = context.env.wall_ms()
-    low, end = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
+    recorded_from, recorded_to = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
     ranges: list[AckRange] = []
     for row, ack in settled:
         hlc = _ack_clock(ack, now_ms)
         frame_hlc = None if ack.rejected or ack.dropped else hlc  # None if the peer may lack some events
-        if row.items.kind == outbound_stream.EVENTS and row.cursor_after > end:
-            ranges.append(AckRange(end + 1, row.cursor_after, frame_hlc, ORDERED))
-            end = row.cursor_after
+        if row.items.kind == outbound_stream.EVENTS and row.cursor_after > recorded_to:
+            ranges.append(AckRange(recorded_to + 1, row.cursor_after, frame_hlc, ORDERED))
+            recorded_to = row.cursor_after
         elif row.items.kind in outbound_stream.OVERTAKING and row.items.positions:
             ranges.append(AckRange(row.items.positions[0], row.items.positions[-1], frame_hlc, LIVE))
-        elif row.items.kind == outbound_stream.STATE_SENT and (current_to := _current_to(tx, stream)) > end:
-            ranges.append(AckRange(end + 1, current_to, hlc, MERGED))  # it outlasts the pruning of the frames' ranges
-            end = current_to
+        elif row.items.kind == outbound_stream.STATE_SENT and (state_to := _state_sent_to(tx, stream)) > recorded_to:
+            # One range for all the current rows of a catch-up, since those of its single frames get pruned.
+            ranges.append(AckRange(recorded_to + 1, state_to, hlc, MERGED))
+            recorded_to = state_to
         elif row.items.kind == outbound_stream.EVENTS_RESENT and hlc is not None and not ack.dropped:
             ranges += _resent_ranges(tx, stream, row, ack, hlc)
-    last = _ack_clock(settled[-1][1], now_ms)
-    if low > 1 and idle and last is not None and not _has_pending_resends(tx, stream):
-        ranges.append(AckRange(1, low - 1, last, MERGED))
+    last_hlc = _ack_clock(settled[-1][1], now_ms)
+    if recorded_from > 1 and idle and last_hlc is not None and not _has_pending_resends(tx, stream):
+        ranges.append(AckRange(1, recorded_from - 1, last_hlc, MERGED))
     ack_history.add(tx, stream, ranges, (settled[0][0].no, settled[-1][0].no))
     return [each for each in ranges if each.hlc is not None]
 
 
-def _current_to(tx: Tx, stream: Stream) -> int:
+def _state_sent_to(tx: Tx, stream: Stream) -> int:
     """Return the log position up to which a catch-up gave the peer every event that still wins a cell, or 0."""
     progress = catch_ups.sending(tx, stream.peer)
     return 0 if progress is None or progress.refused or _has_pending_resends(tx, stream) else progress.last

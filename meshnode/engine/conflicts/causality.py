@@ -38,7 +38,7 @@ class Concurrency:
         self._context = context
         self._tx = tx
         self._ranges: dict[int, list[AckRange]] = {}  # what each peer acknowledged and when, by site number
-        self._repeated: dict[bytes, Hlc | None] = {}  # by site: events up to this clock may have been here before
+        self._replay_bounds: dict[bytes, Hlc | None] = {}  # by site: events up to this clock may have been here before
         self._scopes: dict[bytes, Scope] = {}
         self._positions: dict[Rank, int | None] = {}
         self._sent: dict[tuple[int, str], tuple[int, frozenset[int]]] | None = None
@@ -57,11 +57,13 @@ class Concurrency:
         """Return the causal relation of two events, or None if either may have been received before."""
         if self._may_repeat(ours):
             return None
-        if hlc_of_rank(theirs) <= hlc_of_rank(ours):
-            return None if self._may_repeat(theirs) and not self._has_waited(theirs, ours) else Relation.CONCURRENT
-        return self.later(entry, ours, self.position(ours), theirs)
+        if hlc_of_rank(theirs) > hlc_of_rank(ours):
+            return self.relation_to_later(entry, ours, self.position(ours), theirs)
+        if self._may_repeat(theirs) and not self._has_waited(theirs, ours):
+            return None
+        return Relation.CONCURRENT
 
-    def later(self, entry: TableEntry, ours: Rank, position: int | None, theirs: Rank) -> Relation:
+    def relation_to_later(self, entry: TableEntry, ours: Rank, position: int | None, theirs: Rank) -> Relation:
         """Return the relation when their event has the higher clock, so that we cannot have seen it.
 
         If ours predates `identity renew` or may come from another copy of this site, its earlier recipients are
@@ -72,9 +74,9 @@ class Concurrency:
         site, hlc = theirs[SITE_OF_RANK], hlc_of_rank(theirs)
         number = self._context.sites.find(self._tx, site)
         # The peer's acks prove nothing about a table that it does not receive.
-        ranges = [] if number is None or not self._receives_table(entry, site) else self._of_peer(number)
-        by = acked_by(ranges, position)
-        if by is not None and hlc > by:
+        ranges = [] if number is None or not self._receives_table(entry, site) else self._ack_ranges(number)
+        acked_at = acked_by(ranges, position)
+        if acked_at is not None and hlc > acked_at:
             return Relation.SEQUENTIAL
         if ours[SITE_OF_RANK] != self._context.site:
             return Relation.UNKNOWN
@@ -119,11 +121,11 @@ class Concurrency:
             self._positions[rank] = found
         return self._positions[rank]
 
-    def held_elsewhere(self, hlc: Hlc) -> None:
+    def note_peer_has_ours(self, hlc: Hlc) -> None:
         """Record that a peer has our events up to `hlc`. If this copy never sent them, they left before a restore."""
         position = event_log.position_up_to(self._tx, self._context.sites.number(self._tx, self._context.site), hlc)
         if position is not None and not self._may_be_sent(position, None):
-            bundles.mark_exported(self._tx, position)
+            bundles.mark_exported(self._tx, position)  # as with a bundle, any peer may have them
 
     def _receives_table(self, entry: TableEntry, site: bytes) -> bool:
         """Return whether all our writes to the table go to the site. Otherwise its acks may span skipped events."""
@@ -135,7 +137,7 @@ class Concurrency:
         whole = self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
         return whole and self._scopes[site].contains(entry.schema, entry.name)
 
-    def _of_peer(self, number: int) -> list[AckRange]:
+    def _ack_ranges(self, number: int) -> list[AckRange]:
         if number not in self._ranges:
             self._ranges[number] = ack_history.of_peer(self._tx, number)
         return self._ranges[number]
@@ -143,10 +145,10 @@ class Concurrency:
     def _may_repeat(self, rank: Rank) -> bool:
         """Return whether this device may have had an event before, and lost it to an eviction, purge or restore."""
         site = rank[SITE_OF_RANK]
-        if site not in self._repeated:
+        if site not in self._replay_bounds:
             number = self._context.sites.find(self._tx, site)
-            self._repeated[site] = None if number is None else replay_bounds.up_to(self._tx, number)
-        end = self._repeated[site]
+            self._replay_bounds[site] = None if number is None else replay_bounds.up_to(self._tx, number)
+        end = self._replay_bounds[site]
         return end is not None and hlc_of_rank(rank) <= end
 
     def _has_waited(self, theirs: Rank, ours: Rank) -> bool:
@@ -161,24 +163,24 @@ class Concurrency:
         too, because the record of their frames may be lost.
         """
         if self._sent is None:
-            self._sent = {stream.key: self._sent_of(stream) for stream in outbound_stream.streams(self._tx)}
+            self._sent = {stream.key: self._sent_positions(stream) for stream in outbound_stream.streams(self._tx)}
             self._bundled_to = bundles.bundled_to(self._tx)
         if position <= self._bundled_to:
             return True
-        for (number, _path), (passed, ahead) in self._sent.items():
+        for (number, _path), (cursor, out_of_order) in self._sent.items():
             if number != excluded and (
-                position <= passed or position in ahead or was_sent(self._of_peer(number), position)
+                position <= cursor or position in out_of_order or was_sent(self._ack_ranges(number), position)
             ):
                 return True
         return False
 
-    def _sent_of(self, stream: Stream) -> tuple[int, frozenset[int]]:
+    def _sent_positions(self, stream: Stream) -> tuple[int, frozenset[int]]:
         """Return the stream's cursor, including frames in flight, and the positions in flight out of order."""
         try:
             outbound = outbound_stream.read_outbound(self._tx, stream)
             staged = [] if outbound is None else outbound_stream.read_staged(self._tx, stream, outbound)
         except CorruptStateError:  # assume that everything was sent; the sender reports the damage
             return self._context.next_position, frozenset()
-        passed = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
+        cursor = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
         events = (*outbound_stream.OVERTAKING, outbound_stream.EVENTS_RESENT)
-        return passed, frozenset(at for each in staged if each.items.kind in events for at in each.items.positions)
+        return cursor, frozenset(at for each in staged if each.items.kind in events for at in each.items.positions)

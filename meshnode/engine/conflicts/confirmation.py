@@ -28,20 +28,21 @@ def confirm_possible(context: Context, tx: Tx, stream: Stream, acked: Sequence[A
     first = min(each.first for each in acked)
     last = max(each.last for each in acked)
     try:
-        _settle(context, tx, conflict_store.possible(tx, stream.no, first, last))
+        _reevaluate(context, tx, conflict_store.possible(tx, stream.no, first, last))
     except CorruptStateError as error:  # an unreadable conflict must not stall the stream
         context.record_notice(tx, "unreadable-state", stream.peer, str(error))
 
 
-def _settle(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
+def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
     """Withdraw the possible conflicts that acks show to be sequential, and confirm the concurrent ones."""
     evidence = Concurrency(context, tx)
     for each in found:
         entry = context.tables.numbered(tx, each.table_no)
-        relation = evidence.later(entry, each.ours.rank, each.position, each.theirs.rank)
-        # A release without blobs acknowledges a large value, but never shows it.
+        relation = evidence.relation_to_later(entry, each.ours.rank, each.position, each.theirs.rank)
+        # A release without blobs acknowledges a large value, but never shows it. A value that the conflict
+        # has not `kept` may be such a one.
         unseen = evidence.may_ignore_blobs(each.theirs.rank) and (not each.ours.kept or has_reference(each.ours.value))
-        if relation is Relation.SEQUENTIAL and not unseen:  # the ledger does not keep a large value
+        if relation is Relation.SEQUENTIAL and not unseen:
             conflict_store.end(tx, each, Status.WITHDRAWN, SEQUENTIAL)
         elif relation is Relation.CONCURRENT:
             conflict_store.mark_certain(tx, each.id)

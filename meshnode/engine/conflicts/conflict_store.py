@@ -68,7 +68,10 @@ class Conflict:
         return self.status not in (Status.OPEN, Status.UNLISTED)
 
     def identifying_ranks(self, entry: TableEntry) -> tuple[Rank, Rank] | None:
-        """Return the two ranks from which the ID was computed, or None if the record is damaged."""
+        """Return the two ranks from which the ID was computed, or None if the record is damaged.
+
+        An inferred conflict's ID uses both sides. A derived one's uses one side twice, because the other may change.
+        """
         ours, theirs = self.ours.rank, self.theirs.rank
         subject = entry.schema, entry.name, self.key_bytes, self.column
         pairs = (ours, theirs), (ours, ours), (theirs, theirs)
@@ -238,7 +241,7 @@ def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
     for each in _select(tx, "table_no = ? AND (column_name = ? OR column_name IS NULL)", entry.no, old):
         ours, theirs = _with_column_renamed(each.ours, old, new), _with_column_renamed(each.theirs, old, new)
         if each.column is None and (ours, theirs) == (each.ours, each.theirs) and old not in each.cells:
-            continue
+            continue  # a conflict with a delete, in which this column plays no part
         column = None if each.column is None else new
         ranks = each.identifying_ranks(entry) or (ours.rank, theirs.rank)
         new_id = derive_id(entry.schema, entry.name, each.key_bytes, column, *ranks)
@@ -258,14 +261,14 @@ def _with_column_renamed(side: Side, old: str, new: str) -> Side:
 
 def trim(tx: Tx, sites: Iterable[int]) -> dict[int, int]:
     """Enforce the size limits. Return the number of open conflicts dropped, by site number."""
-    gone: dict[int, int] = {}
+    dropped_open: dict[int, int] = {}
     for their_no in sites:
-        _drop(tx, gone, their_no, _count(tx, their_no) - CONFLICTS_PER_SITE)
-    beyond = int(tx.execute("SELECT count(*) FROM meshnode_conflicts WHERE derived = 0").fetchone()[0]) - CONFLICTS
-    if beyond > 0:  # drop from the site that has the most
+        _drop(tx, dropped_open, their_no, _count(tx, their_no) - CONFLICTS_PER_SITE)
+    excess = int(tx.execute("SELECT count(*) FROM meshnode_conflicts WHERE derived = 0").fetchone()[0]) - CONFLICTS
+    if excess > 0:  # drop from the site that has the most
         sql = "SELECT their_no, count(*) FROM meshnode_conflicts WHERE derived = 0 GROUP BY 1 ORDER BY 2 DESC LIMIT 1"
-        _drop(tx, gone, tx.execute(sql).fetchone()[0], beyond)
-    return gone
+        _drop(tx, dropped_open, tx.execute(sql).fetchone()[0], excess)
+    return dropped_open
 
 
 def read_all(tx: Queryable) -> Iterator[Conflict]:
@@ -338,7 +341,10 @@ def _conflict(row: Sequence[Any]) -> Conflict:
 
 
 def _side(rank: Rank, packed: bytes | None, packed_cells: bytes | None) -> Side:
-    """Decode one side of a stored conflict. `packed` is None if its value was too large to keep."""
+    """Decode one side of a stored conflict. `packed` is None if its value was too large to keep.
+
+    In a conflict between a write and a delete, `packed_cells` belongs to the write; the delete's value is None.
+    """
     if type(rank) is not bytes or len(rank) != RANK_BYTES:
         raise ValueError("invalid event rank")
     cells: Any = None if packed_cells is None else cbor.decode_untrusted(packed_cells)

@@ -70,22 +70,25 @@ class Derivation:
         self._entry = entry
         self._table = table
         # The status and reason for conflicts that end.
-        self._ending = Status.RESOLVED, WRITTEN_HERE if local else OVERWRITTEN
+        self._closing_status = Status.RESOLVED, WRITTEN_HERE if local else OVERWRITTEN
         self._periods = periods(context, tx)
         self._reader = HeadReader(tx, context.sites, table, self._periods)
-        self._closed_with: set[int] = set()  # numbers of the sites with a conflict that is no longer derived
+        self._sites_to_trim: set[int] = set()  # numbers of the sites with a conflict that is no longer derived
 
     def add_events(
         self, events: Mapping[bytes, Sequence[tuple[Rank, Event]]], before: Mapping[bytes, tuple[RowState, str | None]]
     ) -> None:
-        """Take account of merged events, given by row together with the rows' earlier states."""
-        ranks = [rank for ranked in events.values() for rank, event in ranked if event.ancestry is None]
-        make_claims = len(ranks) < sum(map(len, events.values()))
-        if not events or self._continue_sole_run([] if make_claims else ranks):
+        """Update the conflicts of rows that have new events. `before` has the rows' earlier states.
+
+        The cases in the table above are tried in order. An event without an ancestry cell makes no claims of its own.
+        """
+        plain_ranks = [rank for ranked in events.values() for rank, event in ranked if event.ancestry is None]
+        has_claims = len(plain_ranks) < sum(map(len, events.values()))
+        if not events or self._continue_sole_run([] if has_claims else plain_ranks):
             return
         saved_ranks = row_heads.load(self._tx, self._table.no, list(before))
         # None of the events has ancestry, so `detection.py` infers their conflicts instead.
-        if not (saved_ranks or make_claims) and all(self._periods.start(each) is None for each in ranks):
+        if not (saved_ranks or has_claims) and all(self._periods.start(each) is None for each in plain_ranks):
             return
         # An event may arrive after the write that replaced it. The winner's ancestry then says if it had been seen.
         newer_states = (state for key, (state, _) in before.items() if min(events[key])[0] < (state.upsert or b""))
@@ -98,12 +101,13 @@ class Derivation:
 
     def rebuild(self, states: Mapping[bytes, RowState]) -> None:
         """Derive rows from their whole history, after events were taken back or the table has changed."""
-        self._ending = Status.WITHDRAWN, conflict_store.TAKEN_BACK
+        self._closing_status = Status.WITHDRAWN, conflict_store.TAKEN_BACK
         if states:
-            self._continue_sole_run([])
+            self._continue_sole_run([])  # the table no longer counts as one run
         saved_ranks = row_heads.load(self._tx, self._table.no, list(states))
-        for key, state in states.items() if self._periods.latest else ():
-            self._derive(key, state, saved_ranks.get(key), [])
+        if self._periods.latest:  # otherwise no member writes ancestry
+            for key, state in states.items():
+                self._derive(key, state, saved_ranks.get(key), [])
         self._trim()
 
     # --- The common cases, in which the winners stay the only heads
@@ -111,15 +115,15 @@ class Derivation:
     def _continue_sole_run(self, ranks: Sequence[Rank]) -> bool:
         """Record and return whether the table is still one run with these events. An empty list ends the run."""
         tx, table_no = self._tx, self._table.no
-        known = run = row_heads.sole_run(tx, table_no)
+        stored = run_start = row_heads.sole_run(tx, table_no)
         # A run can cover the whole table only if it began while the table was empty.
-        if not known and ranks and not row_states.keys_after(tx, table_no, b"", 1):
-            run = ranks[0]
-        if not (run and ranks and self._periods.in_one_period([run, *ranks])):
-            run = b""
-        if run != known:
-            row_heads.set_sole_run(tx, table_no, run)
-        return bool(run)
+        if not stored and ranks and not row_states.keys_after(tx, table_no, b"", 1):
+            run_start = ranks[0]
+        if not (run_start and ranks and self._periods.in_one_period([run_start, *ranks])):
+            run_start = b""
+        if run_start != stored:
+            row_heads.set_sole_run(tx, table_no, run_start)
+        return bool(run_start)
 
     def _is_one_run(self, state: RowState, ranked: Sequence[tuple[Rank, Event]]) -> bool:
         """Return whether a row and its new events, which make no claims, are all from one period of one author."""
@@ -131,31 +135,33 @@ class Derivation:
         return self._periods.in_one_period([*ranks, *state.ranks()])
 
     def _is_sequential(
-        self, state: RowState, ranked: Sequence[tuple[Rank, Event]], cells: dict[Rank, bytes | None]
+        self, state: RowState, ranked: Sequence[tuple[Rank, Event]], ancestry_cells: dict[Rank, bytes | None]
     ) -> bool:
         """Return whether each event is an upsert that includes the winners of its cells, or is included by them.
 
-        `cells` has the ancestry cells of the winners that arrived before an older event.
+        `ancestry_cells` has the ancestry cells of the winners that arrived before an older event.
         """
-        winners, tombstone = dict(state.columns), state.tombstone or b""
+        winners = dict(state.columns)
+        tombstone = state.tombstone or b""
         for rank, event in ranked:
-            columns, cells[rank] = event.columns, event.ancestry
+            ancestry_cells[rank] = event.ancestry
+            columns = event.columns
             if not columns or self._table.accepted(columns) is not columns or all(map(is_internal, columns)):
-                return False
-            checked = None
+                return False  # not an ordinary upsert of the table's columns
+            checked_winner = None
             for name in columns:
                 current = winners.get(name, tombstone)
                 earlier, later = (current, rank) if current < rank else (rank, current)
                 winners[name] = later
-                if current == checked:
+                if current == checked_winner:
                     continue
-                claims = self._reader.claims(later, cells[later]) if later in cells else None
+                claims = self._reader.claims(later, ancestry_cells[later]) if later in ancestry_cells else None
                 if claims is None or later == tombstone or self._omits_own_write(later, claims):
-                    return False
+                    return False  # these two events alone cannot settle it
                 if earlier and not claims.get(name, claims[None]).includes(later, earlier):
-                    return False
+                    return False  # they are concurrent
                 if len(claims) == 1:  # it holds for the other columns too
-                    checked = current
+                    checked_winner = current
                 elif later == rank and claims.keys() - {None, *columns}:
                     return False  # a claim about a column that the event does not write is there to end a conflict
         return True
@@ -188,16 +194,16 @@ class Derivation:
             self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=self._entry.text)
 
     def _end_inferred(self, key: bytes, heads: RowHeads) -> None:
-        """End the conflicts from before ancestry whose sides a resolution has named."""
+        """End the row's inferred conflicts that a device has resolved, as shown by a head that includes both sides."""
         if (self._table.no, hash(key)) not in self._context.cache(WatchedRows).rows(self._tx):
             return
         for each in conflict_store.watched(self._tx, self._table.no, key):
             column = claimed_column(self._table, each)
             sides = (each.ours.rank, each.theirs.rank)
             claims = filter(None, (write.claim(column) for write in heads.heads(column)))
-            is_named = any(all(rank in claim.others for rank in sides) for claim in claims)
-            if is_named and None in map(self._periods.start, sides):
-                conflict_store.end(self._tx, each, *self._ending)
+            is_resolved = any(all(rank in claim.others for rank in sides) for claim in claims)
+            if is_resolved and any(self._periods.start(rank) is None for rank in sides):
+                conflict_store.end(self._tx, each, *self._closing_status)
 
     def _queue_for_merging(self, key: bytes, heads: RowHeads, clashes: Sequence[Clash]) -> None:
         """Queue a row if a merge rule has work to do in it, and otherwise take it off the queue."""
@@ -213,51 +219,64 @@ class Derivation:
     ) -> None:
         """Save the events that the row needs besides its winners. Even an empty list rules out the fast paths."""
         needed = heads.needed(clashes)
-        further = sorted(needed - state.ranks())
-        if len(further) > HEADS_PER_ROW:
+        non_winners = sorted(needed - state.ranks())
+        if len(non_winners) > HEADS_PER_ROW:
             sample = "too many conflicts in one row: dropped the oldest from the list"
             self._context.record_notice(self._tx, "conflicts-dropped", None, sample, table=self._entry.text)
         is_forked = any(heads.heads(column) != [heads.winner(column)] for column in heads.columns)
+        needed_writes = (each for each in heads.writes if each.rank in needed)
         if (
-            further
+            non_winners
             or is_forked
-            or any(each.rank in needed and self._omits_own_write(each.rank, each.claims or {}) for each in heads.writes)
+            or any(self._omits_own_write(each.rank, each.claims or {}) for each in needed_writes)
         ):
-            row_heads.save(self._tx, self._table.no, key, further[-HEADS_PER_ROW:])
+            row_heads.save(self._tx, self._table.no, key, non_winners[-HEADS_PER_ROW:])
         elif saved_ranks is not None:
             row_heads.remove(self._tx, self._table.no, key)
 
-    def _update_ledger(self, key: bytes, clashes: Sequence[Clash], new: Iterable[Event]) -> None:
+    def _update_ledger(self, key: bytes, clashes: Sequence[Clash], new: Sequence[Event]) -> None:
         """Store a row's current conflicts, and end the stored ones that are no longer among them."""
         tx = self._tx
         stored = {each.id: each for each in conflict_store.derived(tx, self._table.no, key)}
         for clash in clashes:
             conflict = self._conflict(key, clash)
             known = stored.pop(conflict.id, None)
-            if known is None or not conflict.cells.items() <= known.cells.items():  # nobody has decided on a new cell
-                conflict_store.put(tx, conflict)
-            elif known.watched and _sides(known) != _sides(conflict):
+            if known is None or not conflict.cells.items() <= known.cells.items():
+                conflict_store.put(tx, conflict)  # new, or reopened: an earlier decision did not cover the added cells
+            elif not known.watched:
+                continue  # the user has closed it on this device
+            elif _events_of(known) != _events_of(conflict):
                 conflict_store.put(tx, replace(conflict, status=known.status, recorded_ms=known.recorded_ms))
-            elif known.watched and any(clash.column in (None, *(each.columns or ())) for each in new):
+            elif any(clash.column in (None, *(each.columns or ())) for each in new):
                 conflict_store.mark_changed(tx, known.id)
-        # A write without ancestry may be SQL that never showed the loser. Inference then decides if the conflict ends.
-        is_unproven = self._table.no in self._context.adopted and any(
+        if stored:
+            self._end_derived(key, stored.values(), new)
+
+    def _end_derived(self, key: bytes, conflicts: Iterable[Conflict], new: Sequence[Event]) -> None:
+        """End conflicts that no longer follow from ancestry after the `new` events.
+
+        A write without ancestry counts as including both sides, but in an adopted table it may come from an application
+        that never showed the loser. The conflicts then stay open, and inference decides when they end.
+        """
+        tx = self._tx
+        loser_may_be_unseen = self._table.no in self._context.adopted and any(
             each.ancestry is None and self._periods.start(each.rank) is None for each in new
         )
-        if stored and is_unproven:
+        if loser_may_be_unseen:
             conflict_store.open_unmerged(tx, self._table.no, key)
-        for each in stored.values():
+        for each in conflicts:
             conflict_store.stop_deriving(tx, each.id)
-            self._closed_with.add(each.their_no)
-            if each.watched and is_unproven:
+            self._sites_to_trim.add(each.their_no)
+            if each.watched and loser_may_be_unseen:
                 self._context.cache(WatchedRows).rows(tx).add((self._table.no, hash(key)))
             elif each.watched:
-                conflict_store.end(tx, each, *self._ending)
+                conflict_store.end(tx, each, *self._closing_status)
 
     def _conflict(self, key: bytes, clash: Clash) -> Conflict:
         """Build the ledger's record of a clash. If this device wrote exactly one side, that side is `ours`."""
-        context, column, rival = self._context, clash.column, clash.rival
-        if column is None:
+        context = self._context
+        column, rival = clash.column, clash.rival
+        if column is None:  # writes against a delete
             heads = {name: each for name, each in clash.heads.items() if name != KEY_ONLY}
             values = {name: each.cells[name] for name, each in heads.items()}
             ours = Side(clash.rank, values, cells={name: each.rank for name, each in heads.items()})
@@ -286,9 +305,9 @@ class Derivation:
 
     def _trim(self) -> None:
         """Enforce the ledger's limits for the sites with conflicts that are no longer derived."""
-        if self._closed_with:
-            trim_ledger(self._context, self._tx, self._closed_with, {})
+        if self._sites_to_trim:
+            trim_ledger(self._context, self._tx, self._sites_to_trim, {})
 
 
-def _sides(conflict: Conflict) -> tuple[object, ...]:
+def _events_of(conflict: Conflict) -> tuple[object, ...]:
     return conflict.ours.rank, conflict.theirs.rank, conflict.cells

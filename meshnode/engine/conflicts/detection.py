@@ -65,7 +65,8 @@ class ConflictDetector:
             return True
         if self._local or not _has_rank_of(before, self._own):
             return False
-        return None in map(self._periods.start, before.ranks().union(dict(ranked)))
+        ranks = before.ranks().union(dict(ranked))
+        return None in map(self._periods.start, ranks)  # an event without a period has no ancestry
 
     @cached_property
     def _periods(self) -> Periods:
@@ -99,8 +100,8 @@ class ConflictDetector:
     ) -> None:
         """Run a row's new events against its state and its inferred conflicts, and store the result."""
         assert entry.no is not None
-        contested = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
-        watched = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
+        is_watched = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
+        watched = conflict_store.watched(self._tx, entry.no, key_bytes) if is_watched else []
         known = [each for each in watched if not each.derived]
         may_be_sql = entry.no in self._context.adopted and not self._from_api
         row = RowConflicts(
@@ -108,15 +109,15 @@ class ConflictDetector:
         )
         for rank, columns in applied:
             row.add_event(rank, columns)
-        self._keep(entry, key_bytes, row)
+        self._store_results(entry, key_bytes, row)
 
-    def _keep(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
+    def _store_results(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
         """Write what was found in one row to the ledger: new conflicts, those over the limit, and closed ones."""
         for found in row.found:
             self._store(entry, key_bytes, found)
         for site in row.overflow:
             self._count_dropped(self._context.sites.number(self._tx, site))
-        for conflict in row.outlasting:
+        for conflict in row.still_open:
             conflict_store.mark_changed(self._tx, conflict.id)
         for conflict, reason in row.ended:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)

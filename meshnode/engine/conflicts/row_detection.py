@@ -80,7 +80,7 @@ class RowConflicts:
     ) -> None:
         self.found: list[DetectedConflict] = []
         self.ended: list[tuple[Conflict, str]] = []
-        self.outlasting: list[Conflict] = []  # still open after a write that replaced the winner
+        self.still_open: list[Conflict] = []  # still open after a write that replaced the winner
         self.overflow: list[bytes] = []  # the remote site of each conflict over the limit
         self._context = context
         self._tx = tx
@@ -98,7 +98,7 @@ class RowConflicts:
 
     def add_event(self, rank: Rank, columns: Columns | None) -> None:
         """Check the next event against the row, then fold it in."""
-        open_before = self._touched(columns)
+        open_before = self._affected_pairs(columns)
         if rank[SITE_OF_RANK] != self._own:
             self._detect(rank, columns)
         for pair in open_before:
@@ -113,43 +113,51 @@ class RowConflicts:
     def _detect(self, rank: Rank, columns: Columns | None) -> None:
         """Compare a remote event with the cells, or the delete, that this device's writes have won in the row."""
         state = self._fold.state
-        own = {name: won for name, won in state.columns.items() if won[SITE_OF_RANK] == self._own}
+        own = {name: our_rank for name, our_rank in state.columns.items() if our_rank[SITE_OF_RANK] == self._own}
         if columns is None:
             self._detect_delete(own, rank)
             return
-        ours = {name: won for name, won in own.items() if name in columns}
+        ours = {name: our_rank for name, our_rank in own.items() if name in columns}
         tombstone = state.tombstone
         if tombstone is not None and tombstone[SITE_OF_RANK] == self._own:
-            lost = rank < tombstone and len(ours) < len(columns)  # to our delete, not to our later writes
-            if lost or not state.exists:
-                self._compare_rows(tombstone, {}, Side(rank, dict(columns)))
+            # Cells that we wrote after the delete are compared below. The others lose to the delete itself.
+            lost_to_delete = rank < tombstone and len(ours) < len(columns)
+            if lost_to_delete or not state.exists:
+                self._compare_with_delete(tombstone, {}, Side(rank, dict(columns)))
         if ours:
             self._compare_columns(ours, rank, columns)
 
     def _detect_delete(self, own: Mapping[str, Rank], rank: Rank) -> None:
         """Compare a remote delete with our newest write to the row."""
         upsert = self._fold.state.upsert
-        ranks = [*own.values(), *([upsert] if upsert is not None and upsert[SITE_OF_RANK] == self._own else [])]
+        ranks = list(own.values())
+        if upsert is not None and upsert[SITE_OF_RANK] == self._own:  # it may have set no column
+            ranks.append(upsert)
         if ranks:
-            self._compare_rows(max(ranks), own, Side(rank, None))
+            self._compare_with_delete(max(ranks), own, Side(rank, None))
 
-    def _compare_rows(self, won: Rank, own: Mapping[str, Rank], theirs: Side) -> None:
-        """Detect a conflict between a write and a delete, unless our events are no longer in the log."""
-        relation, position = self._relation(won, theirs.rank)
-        blind = self._evidence.may_ignore_blobs(theirs.rank)
-        values = lookup_values(self._tx, self._context.sites, own) if relation is not None or blind else {}
+    def _compare_with_delete(self, our_rank: Rank, own: Mapping[str, Rank], theirs: Side) -> None:
+        """Detect a conflict between a write and a delete, unless our events are no longer in the log.
+
+        Either side may be the delete. If ours is the write, `own` has the rank of each cell that we have won.
+        """
+        relation, position = self._relation(our_rank, theirs.rank)
+        may_ignore_blobs = self._evidence.may_ignore_blobs(theirs.rank)
+        values = lookup_values(self._tx, self._context.sites, own) if relation is not None or may_ignore_blobs else {}
         # A release without blobs may have deleted the row without ever showing our value.
         if relation is None and has_reference(values):
-            relation, position = Relation.UNKNOWN, self._evidence.position(won)
+            relation, position = Relation.UNKNOWN, self._evidence.position(our_rank)
         if relation is not None and position is not None and len(values) == len(own):
-            ours = Side(won, None if theirs.is_write else values)
+            ours = Side(our_rank, None if theirs.is_write else values)
             self._record_unless_history(DetectedConflict(None, ours, position, theirs, relation))
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
         """Record a conflict for each of our cells that the author of an incoming event may not have seen."""
-        relations = {won: self._relation(won, rank) for won in set(ours.values())}
-        blind = self._evidence.may_ignore_blobs(rank)
-        candidates = {name: won for name, won in ours.items() if None not in relations[won] or blind}
+        relations = {our_rank: self._relation(our_rank, rank) for our_rank in set(ours.values())}
+        may_ignore_blobs = self._evidence.may_ignore_blobs(rank)
+        candidates = {
+            name: our_rank for name, our_rank in ours.items() if None not in relations[our_rank] or may_ignore_blobs
+        }
         for name, value in lookup_values(self._tx, self._context.sites, candidates).items():
             relation, position = relations[candidates[name]]
             # A release without blobs can have received our event and still never have shown its value.
@@ -173,29 +181,34 @@ class RowConflicts:
 
         If a catch-up sent current rows ahead of their history, any remote write that we had when we wrote counts too.
         """
-        theirs, arrived = found.theirs, self._evidence.position(found.theirs.rank)
+        theirs = found.theirs
+        arrived = self._evidence.position(theirs.rank)
         if arrived is None or self._entry.no is None:
             return False
-        unreplaced = (
-            {found.column} if found.column is not None else set(theirs.value if isinstance(theirs.value, dict) else ())
-        )
+        if found.column is not None:
+            unreplaced = {found.column}
+        else:
+            unreplaced = set(theirs.value) if isinstance(theirs.value, dict) else set()
+        is_delete = found.column is None and not theirs.is_write  # only another delete replaces it
         for position, event in event_log.later_of_row(self._tx, self._entry.no, self._key_bytes, theirs.rank, arrived):
-            if event.site != self._own and (
-                event.site == theirs.site or (position < found.position and self._evidence.lacks_history)
-            ):
-                unreplaced.difference_update(event.columns or ())
-                if event.columns is None or (not unreplaced and (found.column is not None or theirs.is_write)):
+            if event.site == self._own:
+                continue
+            if event.site == theirs.site or (position < found.position and self._evidence.lacks_history):
+                if event.columns is None:
+                    return True
+                unreplaced.difference_update(event.columns)
+                if not unreplaced and not is_delete:
                     return True
         return False
 
-    def _relation(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
+    def _relation(self, our_rank: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
         """Return the causal relation and our event's log position, or (None, None) if they cannot conflict."""
-        if self._evidence.have_ancestry(won, rank):
+        if self._evidence.have_ancestry(our_rank, rank):
             return None, None
-        relation = self._evidence.relation(self._entry, won, rank)
+        relation = self._evidence.relation(self._entry, our_rank, rank)
         if relation is None or relation is Relation.SEQUENTIAL:
             return None, None
-        return relation, self._evidence.position(won)
+        return relation, self._evidence.position(our_rank)
 
     # --- Watched conflicts
 
@@ -204,29 +217,30 @@ class RowConflicts:
         site = rank[SITE_OF_RANK]
         if site == self._own:
             if self._local:
-                self._supersede(pair, columns, WRITTEN_HERE)
+                self._close_if_seen(pair, columns, WRITTEN_HERE)
             return
         if site == pair.theirs.site and rank <= pair.theirs.rank:  # an earlier write of theirs, which has arrived late
             return
         relation = self._evidence.relation(self._entry, pair.ours.rank, rank)
-        if self._evidence.may_ignore_blobs(rank) and has_reference(pair.ours.value):
-            relation = Relation.UNKNOWN if relation is Relation.SEQUENTIAL else relation
+        if relation is Relation.SEQUENTIAL and self._evidence.may_ignore_blobs(rank) and has_reference(pair.ours.value):
+            relation = Relation.UNKNOWN  # their release received our event, but may not have shown its value
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
-                self._supersede(pair, columns, OVERWRITTEN)
+                self._close_if_seen(pair, columns, OVERWRITTEN)
         elif relation is Relation.UNKNOWN and self._may_be_sql and pair.column and pair.theirs.rank < pair.ours.rank:
             return  # their file may have shown our value by then, and theirs would be lost unseen
         elif relation is not None and site == pair.theirs.site:
-            self._continue(pair, rank, columns, relation)
+            self._replace_their_side(pair, rank, columns, relation)
 
-    def _supersede(self, pair: _Pair, columns: Columns | None, reason: str) -> None:
+    def _close_if_seen(self, pair: _Pair, columns: Columns | None, reason: str) -> None:
         """Close a conflict after a write from a store that had both sides, unless that would drop an unseen value."""
         stored = pair.stored
         is_open = stored.status is Status.OPEN if isinstance(stored, Conflict) else not stored.agreed
-        if not (self._may_be_sql and is_open) or self._restores_loser(pair, columns or {}):
+        saw_only_winner = self._may_be_sql and is_open
+        if not saw_only_winner or self._restores_loser(pair, columns or {}):
             self._end(pair, reason)
         elif isinstance(stored, Conflict):
-            self.outlasting.append(stored)
+            self.still_open.append(stored)
 
     def _restores_loser(self, pair: _Pair, columns: Columns) -> bool:
         """Return whether a write sets the conflict's losing values again, so that closing it loses nothing."""
@@ -239,19 +253,24 @@ class RowConflicts:
         # An insert leaves out its nulls.
         return loser.kept and bool(columns) and all(same_value(each, columns.get(name)) for name, each in cells.items())
 
-    def _continue(self, pair: _Pair, rank: Rank, columns: Columns | None, relation: Relation) -> None:
+    def _replace_their_side(self, pair: _Pair, rank: Rank, columns: Columns | None, relation: Relation) -> None:
         """Replace a conflict after the other author wrote again without having seen our event."""
         column, ours = pair.column, pair.ours
         if column is None and columns is not None and ours.is_write:
             self._write_after_delete(pair, rank, columns, relation)
             return
-        value: WrittenValue = None if columns is None else dict(columns) if column is None else columns[column]
-        if columns is None and column is not None:  # a delete turns it into a conflict on the row
-            if on_row := [each for each in self._pairs.get(None, ()) if each.theirs.rank == rank]:
-                if _add_to_delete_conflict(on_row[0], column, ours):
+        value: WrittenValue = None
+        if columns is not None:
+            value = dict(columns) if column is None else columns[column]
+        elif column is not None:  # a delete turns it into a conflict on the row
+            on_row = next((each for each in self._pairs.get(None, ()) if each.theirs.rank == rank), None)
+            if on_row is not None:  # this delete has one already
+                if _add_to_delete_conflict(on_row, column, ours):
                     self._end(pair, CONTINUED)
                 return
-            ours, column = replace(ours, value=_as_cells(column, ours.value)), None
+            assert not isinstance(ours.value, dict)
+            ours = replace(ours, value={column: ours.value})
+            column = None
         agreed = ours.kept and same_value(ours.value, value)
         self._record(DetectedConflict(column, ours, pair.position, Side(rank, value), relation, agreed))
         self._end(pair, AGREED if agreed else CONTINUED)
@@ -269,7 +288,7 @@ class RowConflicts:
 
     # --- Bookkeeping
 
-    def _touched(self, columns: Columns | None) -> list[_Pair]:
+    def _affected_pairs(self, columns: Columns | None) -> list[_Pair]:
         """Return the conflicts that a write to these columns affects. A delete affects all."""
         names = list(self._pairs) if columns is None else [None, *columns]
         return [pair for name in names for pair in self._pairs.get(name, ())]
@@ -289,6 +308,7 @@ class RowConflicts:
         self._pairs.setdefault(pair.column, []).append(pair)
 
     def _end(self, pair: _Pair, reason: str) -> None:
+        """Stop watching a conflict and close it, whether it is in the ledger or was found in this batch."""
         self._pairs[pair.column].remove(pair)
         if isinstance(pair.stored, Conflict):
             self.ended.append((pair.stored, reason))
@@ -311,8 +331,3 @@ def _add_to_delete_conflict(on_row: _Pair, column: str, ours: Side) -> bool:
         on_row.ours = on_row.stored.ours = replace(on_row.ours, value={column: ours.value, **cells})
         return True
     return column in cells and same_value(cells[column], ours.value)
-
-
-def _as_cells(column: str, value: WrittenValue) -> WrittenValue:
-    assert not isinstance(value, dict)
-    return {column: value}

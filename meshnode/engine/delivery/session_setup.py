@@ -96,7 +96,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     if context.membership.void_ids and FEATURE_VOID in hello.features:
         resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
     try:
-        Concurrency(context, tx).held_elsewhere(hello.max_hlc.get(context.site, ZERO))
+        Concurrency(context, tx).note_peer_has_ours(hello.max_hlc.get(context.site, ZERO))
     except CorruptStateError as error:  # unreadable conflict evidence must not close the connection
         context.record_notice(tx, "unreadable-state", hello.site, str(error))
 

@@ -69,8 +69,9 @@ def was_always_reader(context: Context, tx: Tx, site: bytes) -> bool:
     membership = context.membership
     if member := membership.by_site.get(site):
         return {member.initial_role, *member.roles} == {READER}
-    signers = {membership.founder, *(each.site for each in membership.members() if each.path is not None)}
-    bodies = [each.body for each in stored_records(tx) if each.signer in signers]
+    # It is no longer a member, so look at the old records. A reader's role has the same clock as its vouch.
+    authorities = {membership.founder, *(each.site for each in membership.members() if each.path is not None)}
+    bodies = [each.body for each in stored_records(tx) if each.signer in authorities]
     vouches = [each for each in bodies if isinstance(each, Vouch) and each.site == site]
     roles = {(each.issued, each.role) for each in bodies if isinstance(each, Role) and each.site == site}
     return bool(vouches) and roles == {(each.issued, READER) for each in vouches}
@@ -158,7 +159,11 @@ def _issue(
     alone: bool = False,
     reader: bool = False,
 ) -> bytes:
-    """Sign and store a record, with a role if `reader`. Raises MembershipError if it would have no effect."""
+    """Sign and store a record about `subject`. Raises MembershipError if it would have no effect.
+
+    `signer` is the recovery key, or None for this device's. `body_at` builds the record, given its clock. `reader` adds
+    that role to a vouch, and `alone` refuses a retirement that would remove other members too.
+    """
     key = signer if signer is not None else own_key(context)
     if signer is not None and context.membership.retired(context.site) is not None:
         raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
@@ -186,6 +191,7 @@ def _check_can_issue(context: Context, signer: bytes, body: RecordBody) -> None:
 
 
 def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
+    """Raise MembershipError if this retirement would also remove devices that the retired one had admitted."""
     ended = ended_with(context, tx, data)
     if ended:
         who = ", ".join(site_label(context.membership, each.site) for each in ended[:MAX_NAMED])

@@ -43,7 +43,7 @@ def announce_cut(
     if cut is None or history_gaps.holds(tx, entry.no, cut.authors):  # the log alone has every event so far
         cut = replace(cut, authors=()) if cut else HistoryCut(entry.schema, entry.name)
         summed_to = 0
-    authors = _added(cut.authors, history_gaps.sums_after(tx, entry.no, summed_to))
+    authors = _add_sums(cut.authors, history_gaps.sums_after(tx, entry.no, summed_to))
     if not authors:
         return ()
     until_ms = min(until_ms, max(each.newest.physical for each in authors))
@@ -51,7 +51,8 @@ def announce_cut(
     for gap in _unmeasured_gaps(tx, entry):
         authors = tuple(replace(each, checksum=None) for each in authors)
         until_ms = max(until_ms, gap.until_ms)
-        erased_ms = max(erased_ms, gap.until_ms if gap.exact_from_ms == NEVER else 0)
+        if gap.exact_from_ms == NEVER:  # even current values may be missing
+            erased_ms = max(erased_ms, gap.until_ms)
     cut = replace(
         cut,
         authors=authors,
@@ -74,19 +75,23 @@ def announce_unmeasured_gaps(context: Context, tx: Tx, entry: TableEntry) -> Non
 
 
 def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None:
-    """Record a gap if a member's cut covers events that have not arrived here yet."""
+    """Record a gap if a member's cut covers events that have not arrived here yet.
+
+    Usually only superseded events are left out. Before `erased_ms`, current values may be missing too, which is
+    recorded as a second, permanent gap.
+    """
     entry = context.tables.entry(tx, cut.schema, cut.table)
-    beyond = Hlc(max(cut.until_ms, cut.erased_ms) + 1, 0)  # nothing from here on is left out
-    pending = tuple(
-        each for each in cut.authors if _watermark(context, tx, entry, each.site) < min(each.newest, beyond)
+    cut_end = Hlc(max(cut.until_ms, cut.erased_ms) + 1, 0)  # nothing from here on is left out
+    incomplete = tuple(
+        each for each in cut.authors if _watermark(context, tx, entry, each.site) < min(each.newest, cut_end)
     )
-    if pending:
+    if incomplete:
         deleted_values.note_coming_gap(tx, entry)
         newest_ms = max(each.newest.physical for each in cut.authors)
-        until_ms = min(cut.until_ms, max(each.newest.physical for each in pending))
-        history_gaps.record(tx, entry, Gap(history_gaps.NOT_SENT, until_ms, newest_ms, signer, pending))
-        if any(_watermark(context, tx, entry, each.site).physical < cut.erased_ms for each in pending):
-            history_gaps.record(tx, entry, Gap(history_gaps.EVICTED_ALL, cut.erased_ms, NEVER, signer, pending))
+        until_ms = min(cut.until_ms, max(each.newest.physical for each in incomplete))
+        history_gaps.record(tx, entry, Gap(history_gaps.NOT_SENT, until_ms, newest_ms, signer, incomplete))
+        if any(_watermark(context, tx, entry, each.site).physical < cut.erased_ms for each in incomplete):
+            history_gaps.record(tx, entry, Gap(history_gaps.EVICTED_ALL, cut.erased_ms, NEVER, signer, incomplete))
 
 
 def _watermark(context: Context, tx: Tx, entry: TableEntry, site: bytes) -> Hlc:
@@ -103,11 +108,13 @@ def _unmeasured_gaps(tx: Tx, entry: TableEntry) -> list[Gap]:
     return [gap for gap in gaps if gap.expected is None and gap.reason not in unproven]
 
 
-def _added(earlier: Iterable[AuthorSum], later: Iterable[AuthorSum]) -> tuple[AuthorSum, ...]:
+def _add_sums(earlier: Iterable[AuthorSum], later: Iterable[AuthorSum]) -> tuple[AuthorSum, ...]:
     """Add up two sets of event counts and checksums by author. An unknown checksum stays unknown."""
     sums = {each.site: each for each in earlier}
     for new in later:
         old = sums.get(new.site, AuthorSum(new.site, ZERO, 0, 0))
-        checksum = None if old.checksum is None or new.checksum is None else old.checksum + new.checksum & CHECKSUM_MASK
+        checksum = None
+        if old.checksum is not None and new.checksum is not None:
+            checksum = (old.checksum + new.checksum) & CHECKSUM_MASK
         sums[new.site] = AuthorSum(new.site, max(old.newest, new.newest), old.events + new.events, checksum)
     return tuple(sums[site] for site in sorted(sums))

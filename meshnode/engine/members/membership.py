@@ -58,9 +58,7 @@ def accept_introduction_untrusted(
     context: Context, tx: Tx, records: Sequence[bytes], *, site: bytes, public_key: bytes
 ) -> bool:
     """Store the records only if they make an authenticated non-member a peer. Return whether it is one."""
-    stored = [each.data for each in rows.verified(tx)]
-    seen = evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
-    if seen.is_peer(site, public_key):
+    if _preview_untrusted(context, tx, records).is_peer(site, public_key):
         add_records(context, tx, records, peer=site)
     return context.membership.is_peer(site, public_key)
 
@@ -75,13 +73,15 @@ def accept_retirement_untrusted(
     context: Context, tx: Tx, records: Sequence[bytes], *, site: bytes, peer: bytes
 ) -> bool:
     """Store a peer's records only if they retire `site`. Return whether it is retired."""
-    if context.membership.retired(site) is None:
-        stored = [each.data for each in rows.verified(tx)]
-        seen = evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
-        if seen.retired(site) is None:
-            return False
+    if context.membership.retired(site) is None and _preview_untrusted(context, tx, records).retired(site) is not None:
         add_records(context, tx, records, peer=peer)
     return context.membership.retired(site) is not None
+
+
+def _preview_untrusted(context: Context, tx: Tx, records: Sequence[bytes]) -> Membership:
+    """Return the membership that these records would lead to, without storing them."""
+    stored = [each.data for each in rows.verified(tx)]
+    return evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
 
 
 def add_records(context: Context, tx: Tx, records: Sequence[bytes], *, peer: bytes | None) -> RecordsOutcome:
@@ -89,7 +89,7 @@ def add_records(context: Context, tx: Tx, records: Sequence[bytes], *, peer: byt
 
     Schema records are stored last, because the others may admit their signers.
     """
-    batch = _Batch(context, tx, peer)
+    batch = _RecordBatch(context, tx, peer)
     for index, data in enumerate(records):
         if not is_schema_record(data):
             batch.admit_untrusted(index, data)
@@ -117,7 +117,7 @@ def stored_records(tx: Tx) -> list[Record]:
         ) from error
 
 
-class _Batch:
+class _RecordBatch:
     """One call of `add_records`; lives within one transaction."""
 
     def __init__(self, context: Context, tx: Tx, peer: bytes | None) -> None:
@@ -163,10 +163,10 @@ class _Batch:
 
     def finish(self) -> RecordsOutcome:
         """Evaluate the membership, enforce the quotas, store the records and apply the changes."""
-        if any(self._may_count(candidate) for candidate in self._new.values()):
+        if any(self._may_have_effect(candidate) for candidate in self._new.values()):
             self._evaluate()
-        self._bound_pending()
-        self._bound_unverified()
+        self._enforce_signer_quota()
+        self._enforce_unverified_quota()
         for record_id, candidate in self._new.items():
             record = candidate.record
             rows.insert(self._tx, record_id, record.signer, record.data, verified=candidate.verified)
@@ -180,11 +180,11 @@ class _Batch:
             apply_membership_change(self._context, self._tx, self._before, self._membership)
         return RecordsOutcome(len(self._new), self._dropped, tuple(sorted(self._rejected)), changed)
 
-    def _may_count(self, candidate: _Candidate) -> bool:
+    def _may_have_effect(self, candidate: _Candidate) -> bool:
         """Return whether a record can change the membership: non-authorities can only void, or retire themselves."""
         record = candidate.record
         member = self._before.by_site.get(record.signer)
-        if member is None or member.path is not None:
+        if member is None or member.path is not None:  # the founder, an unknown signer or an authority
             return candidate.verified
         body = record.body
         return isinstance(body, Void) or (isinstance(body, Retirement) and body.site == record.signer)
@@ -231,25 +231,26 @@ class _Batch:
             return False
         return True
 
-    def _bound_pending(self) -> None:
+    def _enforce_signer_quota(self) -> None:
         """Enforce the per-signer quota on records that have no effect and can safely be left out.
 
         A non-authority's effective records use the quota too, because it could retire itself any number of times.
         """
         kept: Counter[bytes] = Counter()
-        again = False
+        rejected_effective = False
         for record_id, candidate in list(self._new.items()):
-            signer, counts = candidate.record.signer, record_id in self._membership.counted
-            if not candidate.verified or (counts and self._is_authority(signer)):
+            signer = candidate.record.signer
+            is_effective = record_id in self._membership.counted
+            if not candidate.verified or (is_effective and self._is_authority(signer)):
                 continue
             if signer not in kept:
                 kept[signer] = rows.kept_count(self._tx, signer, counting=not self._is_authority(signer))
             if kept[signer] >= limits.PENDING_RECORDS_PER_SIGNER:
                 self._reject(candidate.index, "quota", signer)
                 del self._new[record_id]
-                again = again or counts
+                rejected_effective = rejected_effective or is_effective
             kept[signer] += 1
-        if again:  # a rejected record had an effect
+        if rejected_effective:
             self._evaluate()
 
     def _is_authority(self, signer: bytes) -> bool:
@@ -258,7 +259,7 @@ class _Batch:
         # The founder is the only verified signer that is not a member, and only authorities have a path.
         return member is None or member.path is not None
 
-    def _bound_unverified(self) -> None:
+    def _enforce_unverified_quota(self) -> None:
         """Reject the records of unknown signers that exceed the limit. Their sender tries again later."""
         unverified = [item for item in self._new.items() if not item[1].verified]
         if not unverified:

@@ -44,7 +44,7 @@ from meshnode.store.tables import row_heads, shapes
 STEPS_AT_ONCE: Final = 12  # steps run in the transaction that starts the purge
 EVENTS_PER_STEP: Final = BATCH_EVENTS  # events removed per step
 TAKING_BACK: Final = "taking-back"  # the notice kind that is active during a purge
-_WORK: Final = "take back"
+_JOB: Final = "take back"
 
 
 def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
@@ -65,12 +65,12 @@ def step(context: Context, tx: Tx) -> bool:
     """Run one bounded step of the pending purge. Return whether more may remain."""
     if not context.pending.purge:
         return False
-    work = context.pending.jobs.get(_WORK)
+    work = context.pending.jobs.get(_JOB)
     if not isinstance(work, _Purge):
-        work = context.pending.jobs[_WORK] = _Purge(context)
+        work = context.pending.jobs[_JOB] = _Purge(context)
     if work.step(tx):
         return True
-    del context.pending.jobs[_WORK]
+    del context.pending.jobs[_JOB]
     context.pending.purge = False
     return False
 
@@ -81,27 +81,31 @@ class _Purge:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._sites: frozenset[bytes] = frozenset()
-        self._left: list[TableEntry] | None = None  # tables still to rebuild; None until the log is purged
+        self._tables_left: list[TableEntry] | None = None  # tables still to rebuild; None until the log is purged
         self._rebuild: Rebuild | None = None
         self._reverted_ms: list[int] = []  # times of the revoked writes that the current step found in rows
 
     def step(self, tx: Tx) -> bool:
         """Run one bounded step. Return whether more remains."""
-        if self._left is None:
+        if self._tables_left is None:
             if self._remove_some(tx):
                 return True
             self._sites = frozenset(pending_purges.pending(tx))
-            self._left = [entry for entry in self._context.tables.registered(tx) if entry.no is not None]
-        if self._left:
-            if not self._rebuild_some(tx, self._left[0]):
+            self._tables_left = [entry for entry in self._context.tables.registered(tx) if entry.no is not None]
+        if self._tables_left:
+            if not self._rebuild_some(tx, self._tables_left[0]):
                 self._rebuild = None
-                del self._left[0]
+                del self._tables_left[0]
             return True
         self._finish(tx)
         return False
 
     def _remove_some(self, tx: Tx) -> bool:
-        """Remove the next revoked events from the log. Return whether there were any."""
+        """Remove the next revoked events from the log. Return whether there were any.
+
+        These are the events that their author has *voided* as wrongly dated, and those outside the time spans in which
+        it was allowed to write.
+        """
         for site in pending_purges.pending(tx):
             number = self._context.sites.find(tx, site)
             if number is None:
@@ -113,8 +117,8 @@ class _Purge:
                     self._context.newest.clear()
                     return True
             member = self._context.membership.by_site.get(site)
-            for outside in history_requests.complement(member.spans() if member else []):
-                found = history_requests.events_within(tx, number, outside, EVENTS_PER_STEP)
+            for revoked_span in history_requests.complement(member.spans() if member else []):
+                found = history_requests.events_within(tx, number, revoked_span, EVENTS_PER_STEP)
                 if found:
                     _remove(tx, number, found)
                     pending_purges.count(tx, site, len(found))
@@ -131,21 +135,21 @@ class _Purge:
         if self._rebuild is None or not self._rebuild.fits(entry, destination):
             evicted_below = max(entry.horizon, gaps.former_horizon(tx, destination.no))
 
-            def choice(key_bytes: bytes, state: RowState) -> bool:
+            def depends_on_purged(key_bytes: bytes, state: RowState) -> bool:
                 """Select a row that depends on a purged event, and note the times of those events."""
-                gone = [
+                purged = [
                     rank
                     for rank in state.ranks() | row_heads.get(tx, destination.no, key_bytes)
                     if rank[SITE_OF_RANK] in self._sites and self._is_purged(tx, evicted_below, rank)
                 ]
-                self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in gone)
-                return bool(gone)
+                self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in purged)
+                return bool(purged)
 
-            self._rebuild = Rebuild(self._context, tx, entry, destination, choice, given_below=evicted_below)
+            self._rebuild = Rebuild(self._context, tx, entry, destination, depends_on_purged, given_below=evicted_below)
         more = self._rebuild.step(tx)
         if self._reverted_ms:
             gaps.note_purged(tx, destination.no, min(self._reverted_ms))
-            if entry.horizon != ZERO:
+            if entry.horizon != ZERO:  # the values to revert to may have been evicted, so fetch them from peers
                 gaps.note_rehydration_due(tx, destination.no)
             self._reverted_ms.clear()
         return more
@@ -162,14 +166,15 @@ class _Purge:
 
     def _finish(self, tx: Tx) -> None:
         """Unblock the sites' watermarks, report the counts, and withdraw conflicts with purged events."""
-        for site, taken in pending_purges.pending(tx).items():
+        for site, removed in pending_purges.pending(tx).items():
             number = self._context.sites.find(tx, site)
             if number is not None:
-                self._release(tx, site, number)
-                if taken or site not in self._context.membership.voids:
+                self._unblock_watermarks(tx, site, number)
+                only_voided = not removed and site in self._context.membership.voids
+                if not only_voided:
                     replay_bounds.record(tx, number, self._context.clock)  # if they return, they are not new
-            if taken:
-                sample = f"reverted revoked writes: {pluralize(taken, 'event')}"
+            if removed:
+                sample = f"reverted revoked writes: {pluralize(removed, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
             notices.end(tx, TAKING_BACK, site)
         withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))
@@ -177,7 +182,7 @@ class _Purge:
         self._context.pending.waiting_rows |= waiting_rows.make_due(tx)
         refetch.after_purge(self._context, tx)
 
-    def _release(self, tx: Tx, site: bytes, site_no: int) -> None:
+    def _unblock_watermarks(self, tx: Tx, site: bytes, site_no: int) -> None:
         """Stop waiting for rejected events that are now revoked (profile §6)."""
         judge = self._context.membership.judge
         groups = watermarks.of_site(tx, site_no)
@@ -195,8 +200,9 @@ def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.FoundEvent]) 
             held_sizes[table_no].append(size)
     for table_no, sizes in held_sizes.items():
         held.remove_held(tx, site_no, table_no, len(sizes), sum(sizes))
-    positions = [each[0] for each in found]
-    for table_no, position in {each[1]: each[0] for each in reversed(found)}.items():  # the earliest of each table
+    positions = [position for position, _, _, _ in found]
+    earliest_by_table = {table_no: position for position, table_no, _, _ in reversed(found)}
+    for table_no, position in earliest_by_table.items():
         gaps.note_purged(tx, table_no, clock_ranges.time_at(tx, position))
     event_log.remove(tx, positions)
     removed_ranges.record(tx, positions, removed_ranges.PURGED)

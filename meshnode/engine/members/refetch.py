@@ -56,6 +56,7 @@ def rehydrate_partial_tables(context: Context) -> bool:
 
 
 def _request(context: Context, tx: Tx, tables: list[tuple[TableEntry, str]]) -> None:
+    """Request the history of these tables from peers, and record a notice with the cause given for each."""
     asked = request_table_history(context, tx, *(entry for entry, _ in tables))
     action = f"Requested the history from {pluralize(asked, 'peer')}" if asked else "There is no peer to ask"
     for entry, cause in tables:

@@ -58,7 +58,7 @@ def evicted_writes(context: Context, tx: Tx, limit: Hlc) -> list[OwnWrite]:
 
 
 def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) -> Iterator[OwnWrite]:
-    """Yield one table's part of `evicted_writes`: for each such event, the cells that the table still has from it."""
+    """Yield this device's evicted writes above `limit` in one table, each with the cells that it still wins."""
     destination = context.destination(tx, table)
     if destination is None:
         return
@@ -73,11 +73,8 @@ def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) 
             key = {column.name: value for column, value in zip(destination.key, values, strict=True)}
             for rank in filter(None, {state.tombstone, state.upsert, *state.columns.values()}):
                 hlc = hlc_of_rank(rank)
-                if (
-                    rank[SITE_OF_RANK] != context.site
-                    or hlc <= limit
-                    or event_log.contains(tx, site_no, hlc, rank[EVENT_ID_OF_RANK])
-                ):
+                is_own_above_limit = rank[SITE_OF_RANK] == context.site and hlc > limit
+                if not is_own_above_limit or event_log.contains(tx, site_no, hlc, rank[EVENT_ID_OF_RANK]):
                     continue
                 if rank == state.tombstone:
                     yield OwnWrite(hlc, table, key, None)
@@ -109,25 +106,29 @@ def _commit(context: Context, tx: Tx, batch: list[VerifiedEvent]) -> None:
 def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
     """Yield each newly voided write of this device, signed with a new clock. Their order is kept."""
     site, membership = context.site, context.membership
-    added = set(membership.voids.get(site, ())) - set(before.voids.get(site, ()))
-    if not added or context.key is None:
+    new_voids = set(membership.voids.get(site, ())) - set(before.voids.get(site, ()))
+    if not new_voids or context.key is None:
         return
-    below_void = Hlc(min(void.first for void in added) - 1, U64_MAX)
+    below_void = Hlc(min(void.first for void in new_voids) - 1, U64_MAX)
     limit = min(below_void, future_limit(context.env.wall_ms()))
-    floor, last = _writable_since(membership, site, limit), ZERO
-    previous, position = ZERO, 0
+    floor = _writable_since(membership, site, limit)
+    new_hlc = previous_hlc = ZERO
+    previous_position = 0
     for write in own_writes(context, tx, below_void):
         if not membership.is_void(site, write.hlc) or before.judge(site, write.hlc) is not None:
             continue
         # The new clock must exceed every valid one that this device knew when it made the write.
         floor = max(
             floor,
-            future_events.newest_between(tx, position, write.position, limit),
-            clock_bounds.highest(tx, previous, write.hlc, limit),
+            future_events.newest_between(tx, previous_position, write.position, limit),
+            clock_bounds.highest(tx, previous_hlc, write.hlc, limit),
             write.table.horizon,
         )
-        previous, position = write.hlc, max(position, write.position)
-        last = membership.skip_voids(site, max(redate(without_mark(write.hlc), floor), tick(last, 0)))
+        previous_hlc = write.hlc
+        previous_position = max(previous_position, write.position)
+        above_floor = redate(without_mark(write.hlc), floor)
+        after_last_reissued = tick(new_hlc, 0)
+        new_hlc = membership.skip_voids(site, max(above_floor, after_last_reissued))
         yield author_event(
             context.key,
             context.mesh_id,
@@ -135,7 +136,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
             table=write.table.name,
             row_key=write.key,
             columns=write.columns,
-            hlc=last,
+            hlc=new_hlc,
             store=partial(large_values.store, tx),
             ancestry=write.ancestry,
         )

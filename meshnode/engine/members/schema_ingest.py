@@ -38,13 +38,16 @@ def add_schema_records_untrusted(
             context.record_notice(tx, error.reason, peer, str(error))
             dropped += 1
             continue
-        if not schema_records.is_superseded(tx, record):
-            stored = store_within_quota(context, tx, record)
-            if stored and isinstance(record.body, TableDefinition) and any(c.former_names for c in record.body.columns):
-                context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
-            if isinstance(record.body, HistoryCut) and stored and peer is not None:
-                record_cut(context, tx, record.signer, record.body)
-            added, dropped = added + stored, dropped + (not stored)
+        if schema_records.is_superseded(tx, record):
+            continue
+        if not store_within_quota(context, tx, record):
+            dropped += 1
+            continue
+        added += 1
+        if isinstance(record.body, TableDefinition) and any(column.former_names for column in record.body.columns):
+            context.schema.changed = context.pending.schema_update = True  # the next job learns the renames
+        if isinstance(record.body, HistoryCut) and peer is not None:
+            record_cut(context, tx, record.signer, record.body)
     if added:
         context.schema_records_added += added
         context.on_definitions(context, tx)

@@ -25,19 +25,19 @@ OWN_RETIREMENT: Final = "own-retirement"  # a notice kind
 def apply_membership_change(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
     """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones."""
     _write_keyring(tx, after)
-    request_accepted_sites(context, tx, _gained(before, after))
+    request_accepted_sites(context, tx, _newly_accepted(before, after))
     for site in after.by_site:
         if _has_more_voids(after, before, site):
             watermarks.retract(tx, context.sites.number(tx, site), partial(after.is_void, site))
     reissue_voided(context, tx, before)
-    lost = _gained(after, before)
-    if lost:
-        purge.begin(context, tx, lost)
+    revoked = _newly_accepted(after, before)
+    if revoked:
+        purge.begin(context, tx, revoked)
     if after.retired(context.site) is not None and before.retired(context.site) is None:
         context.record_notice(tx, OWN_RETIREMENT, context.site, RETIRED_HERE)
 
 
-def _gained(old: Membership, new: Membership) -> list[bytes]:
+def _newly_accepted(old: Membership, new: Membership) -> list[bytes]:
     """Return the sites for which `new` accepts events that `old` does not."""
     return [
         each.site
@@ -54,10 +54,10 @@ def _has_more_voids(one: Membership, other: Membership, site: bytes) -> bool:
 def _write_keyring(tx: Tx, after: Membership) -> None:
     """Make the stored list of keys and names match the membership."""
     stored = rows.keyring_names(tx)
-    fresh = [member for site, member in after.by_site.items() if site not in stored]
-    gone = [site for site in stored if site not in after.by_site]
+    added = [member for site, member in after.by_site.items() if site not in stored]
+    removed = [site for site in stored if site not in after.by_site]
     rows.write_keyring(
-        tx, [rows.KeyringRow(each.site, public_to_cose(each.public_key), each.name) for each in fresh], gone
+        tx, [rows.KeyringRow(each.site, public_to_cose(each.public_key), each.name) for each in added], removed
     )
     for site, member in after.by_site.items():
         if site in stored and stored[site] != member.name:

@@ -1,18 +1,27 @@
-"""Add or rename a column of a registered table (profile §5.4)."""
+"""Change a registered table: add or rename a column, or stop replicating it (profile §5.4)."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
 from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.engine.schema import column_renames, registry, schema_changes
+from meshnode.engine.schema.publishing import publish
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, RegistrationError
 from meshnode.limits import FORMER_NAMES, RENAMES_PER_TABLE
 from meshnode.model.formatting import quoted
+from meshnode.model.policy import TableClass
+from meshnode.model.schema_records import ColumnDefinition, TableDefinition
 from meshnode.model.tokens import is_internal
+from meshnode.store.log import notices, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import renames
+from meshnode.store.tables import removed_tables, renames, shapes
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.renames import Rename
 from meshnode.store.tables.table_writer import is_row_level
@@ -23,7 +32,7 @@ def add_column(context: Context, tx: Tx, entry: TableEntry, name: str, declared:
 
     Raises RegistrationError, and changes nothing, if the name or the type cannot be used.
     """
-    table = _alterable(context, tx, entry)
+    table = _require_alterable(context, tx, entry)
     if name in table.columns and table.columns[name].declared.upper() == declared.upper():
         return
     if name in table.aliases:
@@ -38,7 +47,7 @@ def rename_column(context: Context, tx: Tx, entry: TableEntry, old: str, new: st
 
     Raises NotFoundError for an unknown column, and RegistrationError if the rename is not allowed.
     """
-    table = _alterable(context, tx, entry)
+    table = _require_alterable(context, tx, entry)
     if table.aliases.get(old) == new:
         return
     _check_rename(table, renames.read(tx, table.no), old, new)
@@ -58,7 +67,7 @@ def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
         return
     registry.check_spec(spec)
     for name in (*spec.renamed, *spec.renamed.values()):
-        registry.check_spec(TableSpec(spec.schema, spec.name, {name: ""}))
+        registry.check_spec(TableSpec(spec.schema, spec.name, {name: ""}))  # validates the name
         if name in spec.key or is_internal(name):
             raise RegistrationError(f"column {quoted(name)} identifies the rows of {spec.text!r} and cannot be renamed")
     entry = context.tables.named(tx, spec.schema, spec.name)
@@ -74,7 +83,7 @@ def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
         registry.refresh(context, tx)
 
 
-def _alterable(context: Context, tx: Tx, entry: TableEntry) -> ReplicatedTable:
+def _require_alterable(context: Context, tx: Tx, entry: TableEntry) -> ReplicatedTable:
     if entry.no in context.adopted:
         raise RegistrationError(
             f"table {entry.text!r} belongs to an adopted file: change it with a migration of the application"
@@ -129,3 +138,36 @@ def _alter(context: Context, tx: Tx, table: ReplicatedTable, clause: str) -> Non
             raise
         raise RegistrationError(f"SQLite cannot alter table {table.text!r}: {error}") from error
     context.schema.definitions.pop(table.no, None)
+
+
+def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collection[bytes]) -> PolicyChange:
+    """Unregister a table and tell the members. Its SQL table, row states and events are kept (profile §5.4).
+
+    The table also becomes private. Peers' events are then acknowledged and dropped instead of being held against their
+    quota, and registering the table again requests them like any table that becomes shared.
+    """
+    if entry.no is None or not entry.registered:
+        raise NotFoundError(f"table {entry.text!r} is not registered")
+    if entry.no in context.adopted:
+        raise RegistrationError(
+            f"table {entry.text!r} belongs to an adopted file: run `meshnode release FILE`, and then "
+            "`meshnode adopt FILE --local TABLE` to sync only the other tables"
+        )
+    if entry.table_class is not TableClass.PRIVATE:
+        publish(context, tx, replace(_last_definition(context, tx, entry, entry.no), removed=True))
+    removed_tables.mark(tx, entry.no, entry.table_class)
+    context.tables.unregister(tx, entry)
+    context.schema.definitions.pop(entry.no, None)
+    for kind in ("table-unusable", "schema-drift", "withheld"):
+        notices.end(tx, kind, table=entry.text)
+    return set_class(context, tx, entry, TableClass.PRIVATE, linked=linked)
+
+
+def _last_definition(context: Context, tx: Tx, entry: TableEntry, table_no: int) -> TableDefinition:
+    """Return this site's published definition of a table, or else a minimal one with only its key."""
+    published = schema_records.definition_by(tx, context.site, entry.schema, entry.name)
+    if published is not None:
+        return published
+    shape = shapes.read(tx, table_no)[0]  # the SQL table may already be dropped
+    key = tuple(ColumnDefinition(name) for name, _ in (shape.key if shape else ()))
+    return TableDefinition(entry.schema, entry.name, key, ())

@@ -36,7 +36,9 @@ def add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> Non
     known = renames.read(tx, table_no)
     count = len(known)
     for rename in found[:RENAMES_PER_TABLE]:
-        if len(known) < RENAMES_PER_TABLE and rename.old not in (rename.new, *renames.earlier_names(known, rename.new)):
+        if len(known) >= RENAMES_PER_TABLE:
+            break
+        if rename.old != rename.new and rename.old not in renames.earlier_names(known, rename.new):
             known.append(rename)
     if len(known) > count:
         renames.write(tx, table_no, known)
@@ -56,7 +58,8 @@ def follow_sql_rename(context: Context, tx: Tx, entry: TableEntry) -> None:
 
 def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
     """Move everything that is stored under a column's old name. The SQL table already has the new one."""
-    number, (old, new) = context.tables.number(tx, entry), rename
+    number = context.tables.number(tx, entry)
+    old, new = rename
     # First in the list, so that a member's rename of another column to the same name cannot take the old name away.
     renames.write(tx, number, [rename, *(each for each in renames.read(tx, number) if each != rename)])
     row_states.rename_column(tx, number, old, new)

@@ -36,19 +36,18 @@ def _adopt_batch(
 ) -> tuple[int, tuple[Any, ...] | None]:
     """Sign the next page of rows. Return the event count and the last key read, which is None at the end."""
     if context.key is None or context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())):
-        return 0, None
+        return 0, None  # this device may not write
     entry, destination = require_table(context, tx, schema, name)
     found = read_page(tx, destination, after, BATCH_EVENTS)
     keyed = [(key, row) for row in found if (key := _key(destination, row)) is not None]
     known = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
     view = View() if destination.merge_rules else None  # equal sums in copies of one table are not increments
-    changes = [
-        LocalChange(schema, name, key, columns, view=view)
-        for key, row in keyed
-        if (key_bytes := cbor.encode(dict(key))) not in known
-        and not (entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes))
-        for columns in _columns(destination, row)
-    ]
+    changes: list[LocalChange] = []
+    for key, row in keyed:
+        key_bytes = cbor.encode(dict(key))
+        if key_bytes in known or (entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes)):
+            continue
+        changes += [LocalChange(schema, name, key, columns, view=view) for columns in _payloads(destination, row)]
     if changes:
         write_changes(context, tx, changes)
     end = len(found) < BATCH_EVENTS
@@ -74,7 +73,7 @@ def _key(destination: ReplicatedTable, row: Sequence[Any]) -> Mapping[str, Any] 
     return key if all(type(value) in (int, str, bytes) for value in key.values()) else None
 
 
-def _columns(destination: ReplicatedTable, row: Sequence[Any]) -> Iterator[dict[str, Any]]:
+def _payloads(destination: ReplicatedTable, row: Sequence[Any]) -> Iterator[dict[str, Any]]:
     """Split a row's values into payloads, omitting NULLs and values that an event cannot carry."""
     values = row[len(destination.key) :]
     carried = {

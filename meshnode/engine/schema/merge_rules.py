@@ -55,14 +55,15 @@ def declare(context: Context, tx: Tx, schema: str, name: str, rules: Mapping[str
         return
     learn_published(context, tx)
     entry, table = require_table(context, tx, schema, name)
-    known, changed = declared_rules.read(tx, table.no, table.aliases), {}
+    known = declared_rules.read(tx, table.no, table.aliases)
+    changed = {}
     for given, rule in rules.items():
         column = table.current_name(given)
         _check_fit(table, column, rule)
         if (before := known.get(column, UNDECLARED)).rule != rule:
             changed[column] = Declaration(min(before.revision + 1, MAX_REVISION), rule)
     if changed and _may_declare(context, context.site):
-        if _is_copy(context, tx, entry, table):
+        if _mirrors_remote_files(context, tx, entry, table):
             raise RegistrationError(
                 f"table {table.text!r} belongs to an adopted file: set its merge rules on a device that has the file"
             )
@@ -147,12 +148,13 @@ def _may_declare(context: Context, site: bytes) -> bool:
     return member is not None and member.cutoff is None and member.role != READER
 
 
-def _is_copy(context: Context, tx: Tx, entry: TableEntry, table: ReplicatedTable) -> bool:
+def _mirrors_remote_files(context: Context, tx: Tx, entry: TableEntry, table: ReplicatedTable) -> bool:
     """Return whether the table only mirrors other devices' files, so that this device publishes no definition."""
     if table.no in context.adopted:
         return False
     is_automatic = origins.read(tx).get(table.no, origins.Origin()).automatic
     sources = schema_records.definitions_of(tx, entry.schema, entry.name)
+    # Only tables from adopted files have a token in their key. An automatic one was created from members' definitions.
     return table.has_token or (is_automatic and all(each.file or each.removed for each in sources))
 
 

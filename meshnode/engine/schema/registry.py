@@ -63,7 +63,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     if not was_registered or entry.own_numbers != spec.own_numbers:
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
     former_class = removed_tables.former_class(tx, entry.no)
-    if former_class is not None:
+    if former_class is not None:  # the table was removed earlier, which made it private
         removed_tables.mark(tx, destination.no, None)
     if table_class := spec.table_class or former_class:
         set_class(context, tx, entry, table_class, linked=linked)
@@ -76,7 +76,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     if not was_registered:
         schema_changes.reregister_table(context, tx, entry, ready)
     schema_changes.record_new_table(tx, ready)
-    bring_up(context, tx, entry, ready)
+    apply_pending(context, tx, entry, ready)
     return ready
 
 
@@ -88,12 +88,12 @@ def refresh(context: Context, tx: Tx) -> None:
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
         if destination is not None:
-            bring_up(context, tx, entry, destination)
+            apply_pending(context, tx, entry, destination)
 
 
-def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
+def apply_pending(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """Apply a table's held events, if their keys resolve, and retry its withheld rows (profile §5, §6)."""
-    _release(context, tx, entry, destination)
+    _apply_held(context, tx, entry, destination)
     context.pending.waiting_rows |= waiting_rows.make_due(tx)
     withheld = row_states.withheld(tx, destination.no)
     if withheld:
@@ -102,11 +102,13 @@ def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         materializer.write(context.env.wall_ms())
 
 
-def _release(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
+def _apply_held(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """Apply the events that were held while the table was missing, and let their watermarks advance."""
-    position, released = 0, False
+    position = 0
+    released = False
     while batch := event_log.read_table_after(tx, destination.no, event_log.HELD, position, BATCH_EVENTS):
-        position, released = batch[-1].position, True
+        position = batch[-1].position
+        released = True
         events = [(each.position, event_log.parse(each.event)) for each in batch]
         materializer = Materializer(context, tx)
         applied, unresolved = [], []

@@ -22,7 +22,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, classify
-from meshnode.engine.schema import alter, merge_rules, removal
+from meshnode.engine.schema import alter, merge_rules
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.indexes import Indexes, set_indexes
@@ -133,7 +133,7 @@ class TableService:
 
         def remove(context: Context, tx: Tx) -> tuple[list[str], PolicyChange]:
             entry = context.tables.named(tx, schema, name)
-            return undelivered_warnings(context, tx, entry), removal.remove_table(context, tx, entry, linked=linked)
+            return undelivered_warnings(context, tx, entry), alter.remove_table(context, tx, entry, linked=linked)
 
         warnings, change = await self._runtime.write(
             lambda engine: engine.context.transact(lambda tx: remove(engine.context, tx))
