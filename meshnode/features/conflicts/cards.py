@@ -87,12 +87,18 @@ class Card:
     """One group of conflicts, within one transaction."""
 
     def __init__(self, scope: Scope, group: Group) -> None:
-        self._scope, self._causes, self._group, self._lead = scope, scope.causes, group, group.lead
-        self._noun, self._phrase = scope.causes.noun(group.row), scope.causes.phrase(group.row)
+        self._scope = scope
+        self._causes = scope.causes
+        self._group = group
+        self._lead = group.lead
+        self._noun = scope.causes.noun(group.row)  # recipe
+        self._phrase = scope.causes.phrase(group.row)  # the recipe “Bread”
+        # An orphan's card is normally about its missing parent. It is about the orphan if that parent is unknown.
         self._lacks_parent = group.lead.kind is Kind.ORPHAN and group.lead.row == group.row
 
     def view(self) -> ConflictCard:
         group, lead = self._group, self._lead
+        # A choice between origins is stored as acknowledged, but shown as resolved.
         status = Status.RESOLVED if lead.kind is Kind.ORIGIN else lead.record.status
         return ConflictCard(
             conflicts=group.ids,
@@ -108,7 +114,7 @@ class Card:
         """Carry out the choice with this name, or the one that takes this site's side. A refusal changes nothing."""
         title = self._title()
         try:
-            option = self._find(choice, value)
+            option = self._find_option(choice, value)
             plan = self._plan(option)
         except _REFUSALS as error:
             return SettleReceipt(conflicts=self._group.ids, title=title, settled=False, text=str(error))
@@ -134,40 +140,46 @@ class Card:
         return f"{self._noun.capitalize()} {self._causes.name(row)}: {subject}"
 
     def _sentences(self) -> Iterator[str]:
-        entries, record = self._group.entries, self._lead.record
+        """Yield the card's summary: what the devices did, what has become of the row, and any further remark."""
+        entries, kind, row = self._group.entries, self._lead.kind, self._group.row
         yield from dict.fromkeys(map(self._causes.summary, entries[:_SENTENCES]))
         if len(entries) > _SENTENCES:
             yield f"The same cause led to {pluralize(len(entries) - _SENTENCES, 'more conflict')}."
-        if self._lead.kind is Kind.CELL and self._causes.is_missing(self._group.row):
+        if kind is Kind.CELL and self._causes.is_missing(row):
             yield f"The {self._noun} has since been deleted or hidden."
-        if self._lead.kind is Kind.INVALID and self._causes.is_missing(self._group.row):
+        if kind is Kind.INVALID and self._causes.is_missing(row):
             earlier = "" if self._has_valid_version() else ", and no earlier version of it is available"
             yield f"Your application does not show it{earlier}."
         workspace = self._scope.workspace
-        if self._lead.kind is Kind.DELETE and workspace and (below := shown_descendants(workspace, [self._group.row])):
-            yield f"It still exists, and now holds {self._causes.phrases(below)}."
-        if isinstance(record, Conflict) and not record.certain:
-            yield "It is unknown whether the later author had seen the earlier change."
-        elif not isinstance(record, Conflict) and record.active and self._lead.kind is Kind.CELL:
-            yield f"One value is {record.detail.text}."
-        elif (
-            not isinstance(record, Conflict)
-            and self._lead.kind is Kind.DELETE
-            and record.detail.first.value is None
-            and record.detail.text
-        ):
-            yield f"The row is {record.detail.text}."
+        if kind is Kind.DELETE and workspace and (descendants := shown_descendants(workspace, [row])):
+            yield f"It still exists, and now holds {self._causes.phrases(descendants)}."
+        if remark := self._remark():
+            yield remark
+
+    def _remark(self) -> str:
+        """Return a sentence for a conflict that is not simply two concurrent writes, or an empty string."""
+        record, kind = self._lead.record, self._lead.kind
+        if isinstance(record, Conflict):  # between two events; all others were recorded by an adopted file
+            return "" if record.certain else "It is unknown whether the later author had seen the earlier change."
+        explanation = record.detail.text
+        if kind is Kind.CELL and record.active:  # the file holds a value back: "not shown: the edit is from an older…"
+            return f"One value is {explanation}."
+        is_files_delete = kind is Kind.DELETE and record.detail.first.value is None
+        if is_files_delete and explanation:  # the delete is only suspected: "shown again: it was missing…"
+            return f"The row is {explanation}."
+        return ""
 
     # --- Plans
 
-    def _find(self, choice: str | bytes, value: Value) -> _Option:
+    def _find_option(self, choice: str | bytes, value: Value) -> _Option:
         """Return the option for the user's own value, a site ID or a choice's name. Raises UsageError."""
         if not self._lead.is_undecided:
             raise UsageError("it is already settled")
         if value is not UNSET:
             cells = own_cells(self._lead, value)
-            rest = self._group.entries[1:] if self._lead.kind is Kind.CELL else ()
-            return _Option(VALUE, f"Use {brief(value) or 'your value'}", "", [Pick(self._lead, cells)], rest)
+            same_cell = self._group.entries[1:] if self._lead.kind is Kind.CELL else ()
+            label = f"Use {brief(value) or 'your value'}"
+            return _Option(VALUE, label, effect="", picks=[Pick(self._lead, cells)], dismisses=same_cell)
         options = list(self._options())
         if isinstance(choice, bytes):
             found = [each for each in options if choice in each.sites]
@@ -180,11 +192,13 @@ class Card:
         return found[0]
 
     def _plan(self, option: _Option) -> Plan:
+        """Work out an option's writes without signing them. Raises UsageError if it cannot be carried out."""
         plan = Plan(self._scope, option.picks)
         plan.check_constraints()
         if option.name == "delete":
             plan.delete_descendants()
-        if (plan.changes or option.name == VALUE) and not may_write(self._scope.context):
+        needs_write = plan.changes or option.name == VALUE  # a preview does not have the user's value yet
+        if needs_write and not may_write(self._scope.context):
             raise UsageError("this device may not write to the mesh now")
         return plan
 
@@ -218,6 +232,7 @@ class Card:
     # --- The choices of each kind
 
     def _options(self) -> Iterator[_Option]:
+        """Yield the choices for the lead's kind, and "Dismiss" if there is a current state to keep."""
         if not self._lead.is_undecided:
             return
         yield from {
@@ -245,16 +260,18 @@ class Card:
             effect = f"Leaves {column} as {text}" if each.shown else f"Changes {column} to {text}"
             label = f"{'Keep' if each.shown else 'Use'} {each.owner} version"
             rest = [entry for entry in entries if entry is not each.entry]
-            yield _version(each, label, f"{effect} on every device. The rest of the {self._noun} stays as it is.", rest)
+            yield _version_option(
+                each, label, f"{effect} on every device. The rest of the {self._noun} stays as it is.", rest
+            )
         if self._causes.is_missing(row) or self._lacks_file():
-            return
+            return  # no other value can be written
         now = self._causes.values(row).get(column)
         if not any(each.shown for each in found):
             picks, effect = [Pick(self._lead, {column: now})], f"Leaves {column} as it is now, on every device."
             yield _Option("keep", "Keep the later version", effect, picks, entries[1:], is_current=True)
         start = next((each for each in (now, *(each.loaded.value for each in found)) if each is not None), None)
-        if column not in self._causes.parent_names(row, {column: start}):  # nobody knows a row by its id
-            yield from _editing("Write another value", f"Sets {column} to what you enter, on every device.", start)
+        if column not in self._causes.parent_names(row, {column: start}):  # a user cannot type a foreign key
+            yield from _value_option("Write another value", f"Sets {column} to what you enter, on every device.", start)
 
     def _for_delete(self) -> Iterator[_Option]:
         """Offer to keep the row with everything that depends on it, or to delete all that."""
@@ -266,15 +283,15 @@ class Card:
         ordered = sorted(entries, key=lambda each: (each.kind is Kind.DELETE, each.write.rank), reverse=True)
         others = causes.phrases(dict.fromkeys(each.row for each in entries if each.row != row))
         owners = dict.fromkeys(f"{causes.device(side)}'s edit" for side in edits)
-        at_stake = " and ".join(filter(None, [*owners, others]))
+        affected = " and ".join(filter(None, [*owners, others]))
 
         keep = f"{'Brings back' if gone else 'Keeps'} {self._phrase} on every device"
-        keep += f", with {at_stake}." if at_stake else "."
+        keep += f", with {affected}." if affected else "."
         picks, sites = [Pick(each, each.write) for each in ordered], {each.write.site for each in entries}
         yield _Option("keep", f"Keep this {self._noun}", keep, picks, sites=sites)
 
         delete = f"Leaves {self._phrase} deleted" if gone and not self._lacks_parent else f"Deletes {self._phrase}"
-        delete += f" on every device, and discards {at_stake}." if at_stake else " on every device."
+        delete += f" on every device, and discards {affected}." if affected else " on every device."
         picks, sites = [Pick(each, each.delete) for each in ordered], {each.delete.site for each in entries}
         yield _Option("delete", "Delete it", delete, picks, sites=sites, is_current=gone)
 
@@ -296,15 +313,15 @@ class Card:
             yield _Option("both", "Keep both", effect, [Pick(lead, hidden.side if by_rule else cells)])
         if self._is_open():
             effect = f"Leaves {loser}{children} hidden on every device. {_RECOVERABLE}"
-            yield _version(shown, f"Show only {winner}", effect, self._group.entries[1:])
+            yield _version_option(shown, f"Show only {winner}", effect, self._group.entries[1:])
         if not by_rule:
             below = self._causes.phrases(shown_descendants(workspace, [lead.rival])) if workspace else ""
             effect = f"Shows {loser}{children} on every device, and hides {winner}{below and f' with {below}'}."
-            yield _version(hidden, f"Show only {loser}", f"{effect} {_RECOVERABLE}")
+            yield _version_option(hidden, f"Show only {loser}", f"{effect} {_RECOVERABLE}")
         if workspace is not None and (column := _editable_column(lead)):
             effect = f"Gives {loser} the {column} that you enter, and shows both on every device."
             start = {**lead.detail.first.value, **(cells or {})}.get(column)
-            yield from _editing(f"Keep both, and choose the {column}", effect, start)
+            yield from _value_option(f"Keep both, and choose the {column}", effect, start)
 
     def _for_same_id(self) -> Iterator[_Option]:
         """Offer a new id for a row that is hidden because another device's row has the same one."""
@@ -319,7 +336,8 @@ class Card:
 
     def _for_invalid(self) -> Iterator[_Option]:
         """Offer to retry, revert, correct or delete a row that the application's database refuses."""
-        lead, workspace, (refused, valid) = self._lead, self._scope.workspace, self._lead.sides
+        lead, workspace = self._lead, self._scope.workspace
+        refused, valid = lead.sides  # `valid` has no values if the row is hidden
         # A trigger refused the row, and only writing it again shows whether it still does.
         if workspace is not None and not file_resolution.fails_checks(workspace, lead.row):
             effect = "Writes the refused version to the database again. If it is still refused, nothing changes."
@@ -334,7 +352,7 @@ class Card:
         if workspace is not None and (column := _editable_column(lead)):
             effect = f"Sets {column} to what you enter, and shows the corrected {self._noun} on every device."
             start = lead.detail.first.value.get(column)
-            yield from _editing(f"Correct the {column}", effect, "" if start is None else start)
+            yield from _value_option(f"Correct the {column}", effect, "" if start is None else start)
         if not valid.is_write:
             picks = [Pick(each, each.sides[1]) for each in self._group.entries]
             effect = f"Deletes all of {self._phrase}{self._hidden_children()} on every device."
@@ -348,17 +366,17 @@ class Card:
                 f"Keeps the move of {causes.destination(self._lead, each.side)}, and puts {causes.name(other.row)} "
                 "back where it was, on every device."
             )
-            yield _version(each, f"Keep {each.owner} move", effect)
+            yield _version_option(each, f"Keep {each.owner} move", effect)
 
     def _for_whole_versions(self) -> Iterator[_Option]:
         """Offer each device's version of a whole row: of two merged duplicates, or of content with several origins."""
         for each in candidates(self._causes, self._group):
             if self._lead.kind is Kind.ORIGIN:
                 effect = f"Makes {each.owner} version the one that counts, on this device only. No version is deleted."
-                yield _version(each, f"Prefer {each.owner} on this device", effect)
+                yield _version_option(each, f"Prefer {each.owner} on this device", effect)
             else:
                 effect = f"Gives the merged {self._noun} {each.owner} values, on every device."
-                yield _version(each, f"Use {each.owner} version", effect)
+                yield _version_option(each, f"Use {each.owner} version", effect)
 
     def _has_valid_version(self) -> bool:
         workspace, row = self._scope.workspace, self._lead.row
@@ -387,7 +405,7 @@ class Card:
         return is_of_file and self._scope.workspace is None
 
 
-def _version(version: Candidate, label: str, effect: str, dismisses: Sequence[Entry] = ()) -> _Option:
+def _version_option(version: Candidate, label: str, effect: str, dismisses: Sequence[Entry] = ()) -> _Option:
     """Return the choice of one version. Its name depends on the write, so an outdated card cannot pick another."""
     side = version.side
     # A value that only a file had has no event ID, so its rank alone may not be unique.
@@ -396,7 +414,7 @@ def _version(version: Candidate, label: str, effect: str, dismisses: Sequence[En
     return _Option(name, label, effect, [Pick(version.entry, side)], dismisses, [side.site], version.shown)
 
 
-def _editing(label: str, effect: str, start: Any) -> Iterator[_Option]:
+def _value_option(label: str, effect: str, start: Any) -> Iterator[_Option]:
     """Yield the choice of a value of the user's own, unless the value to start from cannot be typed."""
     is_text = isinstance(start, str) and len(start) <= _EDITABLE and "\0" not in start and not reference_in(start)
     if is_text or isinstance(start, int | float):

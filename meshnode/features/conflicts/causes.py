@@ -63,6 +63,7 @@ class Entry(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, record: Conflict | FileConflict) -> Entry:
+        """Convert a stored conflict. One between two values is about a cell if it has a column, or else a delete."""
         if isinstance(record, Conflict):
             kind = Kind.DELETE if record.column is None else Kind.CELL
             return cls(record, kind, (record.table_no, record.key_bytes), record.column, (record.ours, record.theirs))
@@ -95,7 +96,10 @@ class Entry(msgspec.Struct, frozen=True):
 
     @property
     def is_undecided(self) -> bool:
-        """Whether a side can still be chosen. A hidden row can be brought back, unless another stands for it."""
+        """Whether a side can still be chosen.
+
+        That is so even after a conflict is resolved, if it is `active` and still hides a row that is not a duplicate.
+        """
         if isinstance(self.record, Conflict):
             return self.record.watched
         return self.record.status is not Status.RESOLVED or (self.record.active and self.kind is not Kind.DUPLICATE)
@@ -131,12 +135,12 @@ class Causes:
 
     def group_id(self, entry: Entry) -> str:
         """Return a text that is equal for conflicts with one cause."""
-        cause: object = entry.record.id
+        cause: object = entry.record.id  # a decided conflict or a cycle is a group of its own
         if entry.is_undecided and entry.kind is not Kind.CYCLE:
             root = self._root(entry)
             # An orphan joins the conflict that hides its ancestor, or else that ancestor's delete.
-            hider = self._hider(root) if entry.kind is Kind.ORPHAN else None
-            kind = (hider or entry).kind
+            hiding = self._hiding_conflict(root) if entry.kind is Kind.ORPHAN else None
+            kind = (hiding or entry).kind
             cause = (root, entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
         return blake3_256(ascii(cause).encode())[:ID_BYTES].hex()
 
@@ -151,7 +155,7 @@ class Causes:
     def is_missing(self, row: RowId) -> bool:
         """Return whether a row is deleted, or hidden in its file."""
         state = row_states.get(self.tx, *row)
-        return state is None or not state.exists or self._hider(row) is not None
+        return state is None or not state.exists or self._hiding_conflict(row) is not None
 
     def _related(self, named: Sequence[Entry]) -> list[Entry]:
         """Return the open conflicts that may share a cause with these."""
@@ -164,15 +168,15 @@ class Causes:
         if kinds - {Kind.CELL, Kind.ORIGIN, Kind.CYCLE}:
             found += conflict_store.open_deletes(tx)
             found += file_conflicts.page(tx, table_no=None, everything=False, limit=-1)
-        repeated = file_conflicts.all_repeated(tx)
+        repeated = file_conflicts.all_repeated(tx)  # the engine's conflicts that a file lists too
         return [Entry.of(each) for each in found if each.status is Status.OPEN and each.id not in repeated]
 
     def _group(self, members: dict[bytes, Entry]) -> Group:
         """Order the conflicts of one cause, starting with those about the row in which it lies."""
         first = next(iter(members.values()))
         root = self._root(first)
-        if first.kind is Kind.ORPHAN and first.is_undecided and (hider := self._hider(root)):
-            members[hider.record.id] = hider  # it may be closed, and still hides the children
+        if first.kind is Kind.ORPHAN and first.is_undecided and (hiding := self._hiding_conflict(root)):
+            members[hiding.record.id] = hiding  # it may be closed, and still hides the children
         entries = sorted(members.values(), key=lambda each: (each.row != root, each.row, each.write.rank))
         return Group(root, entries)
 
@@ -184,21 +188,22 @@ class Causes:
         while (parent := self._missing_parent(path[-1])) is not None:
             if parent in path:  # a cycle, whose rows must all get the same root
                 return min(path[path.index(parent) :])
-            hider = self._hider(parent)
+            hiding = self._hiding_conflict(parent)
             # This parent is hidden for a reason of its own, which explains an orphan but not a delete.
-            if hider is not None and hider.kind not in (Kind.DELETE, Kind.ORPHAN):
+            if hiding is not None and hiding.kind not in (Kind.DELETE, Kind.ORPHAN):
                 return parent if entry.kind is Kind.ORPHAN else path[-1]
             path.append(parent)
         return path[-1]
 
     def _find_missing_parent(self, row: RowId) -> RowId | None:
+        """Return the first deleted or hidden parent that a row cannot do without, or None."""
         try:
             needed = (parent for reference, parent in self.family.parents(row) if reference.on_delete != "SET NULL")
             return next(filter(self.is_missing, needed), None)
         except _UNREADABLE:
             return None
 
-    def _hider(self, row: RowId) -> Entry | None:
+    def _hiding_conflict(self, row: RowId) -> Entry | None:
         """Return the conflict that keeps a row out of its file, or None."""
         for entry in (Entry.of(each) for each in file_conflicts.of_row(self.tx, row) if each.active):
             shows_valid_version = entry.kind is Kind.INVALID and entry.sides[1].is_write
@@ -255,7 +260,8 @@ class Causes:
         """Say where one side of a cycle has moved its row: `“Work” into “Home”`."""
         row = entry.row if side is entry.sides[0] else entry.rival
         cells = side.value if isinstance(side.value, dict) else {}
-        parents = (name for column, name in self.parent_names(row, cells).items() if column in entry.detail.undo[0])
+        foreign_key = entry.detail.undo[0]  # the cells that undo a move are those of the cycle's foreign key
+        parents = (name for column, name in self.parent_names(row, cells).items() if column in foreign_key)
         return f"{self.name(row)} into {next(parents, 'another row')}"
 
     def _name(self, row: RowId) -> str:
@@ -263,6 +269,7 @@ class Causes:
 
     @cached_property
     def _devices(self) -> dict[bytes, str]:
+        """The name of each site, with its short ID if several have that name."""
         sites = [each for each in named_sites(self.tx, self._membership.members()) if each.name]
         uses = Counter(each.name for each in sites)
         return {each.site: each.name + (f" {short_text(each.site)}" if uses[each.name] > 1 else "") for each in sites}
@@ -322,8 +329,8 @@ class Causes:
         parent = self._missing_parent(entry.row)
         if parent is None:
             return "a row that was deleted, hidden or had not arrived"
-        hider = self._hider(parent)
-        if hider is None or hider.kind is Kind.DELETE:
+        hiding = self._hiding_conflict(parent)
+        if hiding is None or hiding.kind is Kind.DELETE:
             return f"{self.phrase(parent)} that {self.device(entry.delete)} deleted"
         return f"{self.phrase(parent)} that is hidden"
 

@@ -81,7 +81,7 @@ class ConflictQueries:
                     raise NotFoundError(f"no table named {quoted(table)}")
             found = stored_conflicts(tx, number, content_id, everything=everything, limit=most)
             found += islice(versions.open_conflicts(tx, number, content_id), most)
-            if any(isinstance(each, FileConflict) for each in found):
+            if any(isinstance(each, FileConflict) for each in found):  # the engine's alone are in order already
                 found.sort(key=attrgetter("recorded_ms"), reverse=True)
             return _views(tx, self._runtime.membership(tx), found[:most])
 
@@ -160,6 +160,7 @@ def content_id_of(conflict: Conflict | FileConflict) -> str:
 
 
 def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict]) -> list[ConflictView]:
+    """Format conflicts for the API. Large values are left out once the list's size budget is used up."""
     names = {each.site: each.name for each in named_sites(tx, membership.members())} if found else {}
     sites, tables, budget = SiteNumbers(), TableNumbers(), _SizeBudget()
     views = [
@@ -171,7 +172,7 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict])
     for at, each in enumerate(found):  # last, because the sides have the first claim on the budget
         if isinstance(each, Conflict) and (ancestor := _ancestor(tx, sites, each)):
             side, left_out = _load_side(tx, sites, ancestor, each, budget)
-            views[at] = replace(views[at], ancestor=_side(side, names, left_out=left_out))
+            views[at] = replace(views[at], ancestor=_side_view(side, names, left_out=left_out))
     causes = Causes(tx, membership)
     return [
         replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=causes.group_id(entry))
@@ -243,8 +244,8 @@ def _view(
         table=table,
         key=without_internal(key),
         column=found.column,
-        ours=_side(ours, names, left_out=ours_left_out),
-        theirs=_side(theirs, names, left_out=theirs_left_out),
+        ours=_side_view(ours, names, left_out=ours_left_out),
+        theirs=_side_view(theirs, names, left_out=theirs_left_out),
         shown=shown,
         other=other if budget.reserve(other) else None,
         certainty="certain" if found.certain else "possible",
@@ -270,9 +271,9 @@ def is_incomplete(tx: Tx, found: Conflict) -> bool:
 def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str, budget: _SizeBudget) -> ConflictView:
     key: Any = cbor.decode_untrusted(found.row[1]) if budget.reserve(found.row[1]) else {}
     ours, theirs = (
-        _side(Side(each.rank, each.value), names, left_out=False)
+        _side_view(Side(each.rank, each.value), names, left_out=False)
         if budget.reserve(each.value)
-        else _side(Side(each.rank, None), names, left_out=True)
+        else _side_view(Side(each.rank, None), names, left_out=True)
         for each in file_sides(tx, found)
     )
     shown, other = file_visible_side(tx, found)
@@ -293,13 +294,13 @@ def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str,
         recorded_ms=found.recorded_ms,
         change=found.change,
         kind=found.detail.kind,
-        detail=found.detail.text if found.active or _is_cycle(found) else "",
+        detail=found.detail.text if found.active or _is_unresolved_cycle(found) else "",
         content_id=versions.content_id_of(key),
         preferred=site_text(found.detail.first.site) if chosen else None,
     )
 
 
-def _is_cycle(found: FileConflict) -> bool:
+def _is_unresolved_cycle(found: FileConflict) -> bool:
     return found.detail.kind == file_conflicts.CYCLE and found.status is not Status.RESOLVED
 
 
@@ -316,32 +317,34 @@ def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
 def file_visible_side(tx: Tx, found: FileConflict) -> tuple[str, Any]:
     """Return the side of a file's conflict that is in effect: `ours`, `theirs`, or `neither` with the current value."""
     ours, theirs = file_sides(tx, found)
-    if found.detail.kind == versions.KIND:  # the first side is the preferred one
+    detail = found.detail
+    if detail.kind == versions.KIND:  # no origin counts until one is chosen, and that is stored first
         if found.status is Status.OPEN:
             return "neither", None
-        return "ours" if ours is found.detail.first else "theirs", None
-    if found.detail.kind == file_conflicts.CYCLE:
+        return "ours" if ours is detail.first else "theirs", None
+    if detail.kind == file_conflicts.CYCLE:  # both moves have happened, so neither has won
         return "neither", None
-    if found.active or found.detail.kind != file_conflicts.VALUE:
-        # The file shows the second side for as long as the conflict hides the first.
-        return "ours" if (ours is found.detail.second) is found.active else "theirs", None
-    if found.detail.column is None and ours.value is None and ours.site == theirs.site:
-        # `prefer` chooses the side that is not shown, so the row must count as shown even after an edit.
+    if found.active or detail.kind != file_conflicts.VALUE:  # it hides the first side for as long as it is active
+        shown = detail.second if found.active else detail.first
+        return "ours" if ours is shown else "theirs", None
+    is_delete_of_own_row = detail.column is None and ours.value is None and ours.site == theirs.site
+    if is_delete_of_own_row:
+        # With one author, `prefer` picks the side that is not shown. So the row counts as shown even after an edit.
         state = row_states.get(tx, *found.row)
         return "theirs" if state is not None and state.exists else "ours", None
     sides = Side(ours.rank, ours.value), Side(theirs.rank, theirs.value)
-    return visible_side(tx, SiteNumbers(), found.row, found.detail.column, *sides)
+    return visible_side(tx, SiteNumbers(), found.row, detail.column, *sides)
 
 
 def _load_side(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, budget: _SizeBudget) -> tuple[Side, bool]:
     """Return the side with its value if that fits the budget, and whether the value was omitted."""
-    if not side.kept and budget.exhausted:
+    if not side.kept and budget.exhausted:  # it would have to be read from the log, only to be left out
         return side, True
     loaded = load_side(tx, sites, side, found.column)
     return (loaded, False) if budget.reserve(loaded.value) else (side, True)
 
 
-def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
+def _side_view(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
     return SideView(
         site=site_text(side.site),
         name=names.get(side.site, ""),
@@ -370,7 +373,7 @@ def visible_side(
     """
     stored = row_states.load(tx, row[0], [row[1]]).get(row[1])
     state = RowState() if stored is None else stored[0]
-    if column is None:
+    if column is None:  # an edit against a delete: the edit is shown if the row exists
         write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
         exists = state.exists and not file_conflicts.hides_remainder(tx, row)
         if exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):

@@ -54,7 +54,7 @@ class Scope(NamedTuple):
 
 def needs_file(context: Context, tx: Tx, entry: Entry, *, own_value: bool) -> bool:
     """Return whether only an adopted file can tell how to carry out a decision, or check the user's own value."""
-    if not isinstance(entry.record, Conflict):
+    if not isinstance(entry.record, Conflict):  # a file has recorded it, unless it is between origins
         return entry.kind is not Kind.ORIGIN
     if entry.row[0] not in context.adopted:
         return False
@@ -62,6 +62,7 @@ def needs_file(context: Context, tx: Tx, entry: Entry, *, own_value: bool) -> bo
     # The user's value must pass the file's constraints, and a row that comes back may need its relatives.
     if own_value or entry.column is None or (state is not None and state.tombstone is not None):
         return True
+    # If a migration has converted or renamed the column, what to write depends on the file's version.
     table = context.tables.numbered(tx, entry.row[0])
     is_converted = entry.column in mesh_schema(context, tx).table(table.schema, table.name).rewritten_by
     return is_converted or entry.column in read_binding(tx, entry.row[0]).former_names.values()
@@ -112,7 +113,7 @@ class Plan:
             if workspace is None or entry.row not in self.changes or not is_value:
                 continue
             table = workspace.tables[entry.row[0]]
-            if problem := table.checks.problem(self._result(workspace, entry.row)):
+            if problem := table.checks.problem(self._planned_values(workspace, entry.row)):
                 raise UsageError(f"table {table.text!r} refuses this value: {problem}")
             if entry.kind is Kind.UNIQUE and (rivals := self.rivals(entry.row)):
                 raise UsageError(f"{self._scope.causes.phrase(rivals[0])} has this value already: choose another")
@@ -122,7 +123,7 @@ class Plan:
         workspace = self._scope.workspace
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
-        claims = workspace.tables[row[0]].checks.claims(self._result(workspace, row))
+        claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
         holders = (link.row for claim in claims for link in base_rows.linked(self._tx, row[0], claim, Role.HOLDER))
         return [each for each in dict.fromkeys(holders) if each != row]
 
@@ -135,36 +136,47 @@ class Plan:
     def carry_out(self) -> Event | None:
         """Close the conflicts and sign the changes. Return the last event, or None if no row changes."""
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
-        settles, changes = defaultdict[RowId, set[bytes]](set), list(self._ordered)
-        for entry, choice in self._picks:
-            record = entry.record
-            if isinstance(record, Conflict):
-                if workspace is not None and isinstance(choice, Side):
-                    cells = resolution.chosen_cells(context, tx, record, choice) or {}
-                    file_resolution.keep_former_values(workspace, entry.row, choice.rank, cells)
-                resolution.mark_resolved(tx, record, choice)
-                # Other devices learn of the decision from an event, so each row needs one even if it stays as it is.
-                if entry.row not in self.changes and not settles[entry.row]:
-                    changes += resolution.confirmation(context, tx, record)
-                settles[entry.row] |= resolution.settled_with(tx, record)
-            elif entry.kind is Kind.ORIGIN:
-                assert isinstance(choice, Side)
-                choose_origin(context, tx, entry.row, choice.site)
-            else:
-                settles[entry.row] |= file_conflicts.repeated_by(tx, record)
-                file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
+        settled_ids, confirmations = self._close_conflicts()
+        changes = [*self._ordered, *confirmations]
+        # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
-            if settled := settles.get(self._row_of(change)):
+            if settled := settled_ids.get(self._row_of(change)):
                 changes[at] = replace(change, view=View(settles=frozenset(settled)))
-        if workspace is None:
+        if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
             event = events[-1] if events else None  # a confirmation is not among them
         else:
             event = file_resolution.sign_now(workspace, changes)
-            for entry, choice in self._picks:
+            for entry, choice in self._picks:  # leaving a row hidden needs no event, so that is published separately
                 if not isinstance(entry.record, Conflict) and isinstance(choice, Side):
                     file_resolution.share_choice(workspace, entry.record, prefer_first=choice is entry.sides[0])
         return event if self.changes else None
+
+    def _close_conflicts(self) -> tuple[dict[RowId, set[bytes]], list[LocalChange]]:
+        """Close the picked conflicts on this device. Return the IDs to close elsewhere by row, and the confirmations.
+
+        Other devices learn of a decision from an event, so a row that does not change gets an empty *confirmation*.
+        """
+        context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
+        settled_ids = defaultdict[RowId, set[bytes]](set)
+        confirmations = []
+        for entry, choice in self._picks:
+            record = entry.record
+            if isinstance(record, Conflict):  # between two events
+                if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
+                    cells = resolution.chosen_cells(context, tx, record, choice) or {}
+                    file_resolution.keep_former_values(workspace, entry.row, choice.rank, cells)
+                resolution.mark_resolved(tx, record, choice)
+                if entry.row not in self.changes and not settled_ids[entry.row]:
+                    confirmations += resolution.confirmation(context, tx, record)
+                settled_ids[entry.row] |= resolution.settled_with(tx, record)
+            elif entry.kind is Kind.ORIGIN:  # this choice stays on the device
+                assert isinstance(choice, Side)
+                choose_origin(context, tx, entry.row, choice.site)
+            else:  # recorded by an adopted file; the engine may list the same conflict
+                settled_ids[entry.row] |= file_conflicts.repeated_by(tx, record)
+                file_resolution.close(tx, record, wants_row=choice is not entry.sides[1])
+        return settled_ids, confirmations
 
     def _changes_for(self, pick: Pick) -> list[LocalChange]:
         """Return the writes for one pick. A choice between origins needs none, since it changes no row."""
@@ -175,14 +187,14 @@ class Plan:
             raise UsageError(f"conflict {record.id.hex()} is already closed")
         if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
             raise UsageError(file_problem or "the row has just changed: try again")
-        if isinstance(record, Conflict):
+        if isinstance(record, Conflict):  # between two events; the other kinds are recorded by an adopted file
             cells = resolution.chosen_cells(context, self._tx, record, choice)
             if workspace is None:
                 return resolution.changes_for(context, self._tx, record, cells)
             return file_resolution.write_version(workspace, entry.row, cells)
         if workspace is None or entry.kind is Kind.ORIGIN:
             return []
-        if isinstance(choice, dict):
+        if isinstance(choice, dict):  # the user's own value
             return file_resolution.write_version(workspace, entry.row, choice, record.detail.deleted_row)
         return file_resolution.changes_for(workspace, record, prefer_first=choice is entry.sides[0])
 
@@ -205,14 +217,19 @@ class Plan:
         family = self._scope.causes.family
         for row in self.restored:
             with suppress(UsageError):  # the row then gets a conflict of its own, which says why it is hidden
-                self._add(file_resolution.restore_parents(workspace, row, BaseRow(self._result(workspace, row))))
+                self._add(
+                    file_resolution.restore_parents(workspace, row, BaseRow(self._planned_values(workspace, row)))
+                )
         deletes = [(row, rank) for row in self.restored if (rank := self._tombstone(row))]
         kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
         deletes += [(entry.row, entry.delete.rank) for entry in kept]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]
         # A child with two parents may have to wait for the second.
-        while len(left := [row for row in waiting if not self._restore_child(workspace, row)]) < len(waiting):
+        while waiting:
+            left = [row for row in waiting if not self._restore_child(workspace, row)]
+            if len(left) == len(waiting):
+                break
             waiting = left
         self.left_deleted = waiting
 
@@ -235,13 +252,13 @@ class Plan:
         return True
 
     def _tombstone(self, row: RowId) -> Rank | None:
-        """Return the delete that has taken a row, or all but its edited columns."""
+        """Return the rank of a row's delete, or None if it exists. Cells left by a concurrent edit do not count."""
         state = row_states.get(self._tx, *row)
         if state is None or state.tombstone is None:
             return None
         return state.tombstone if not state.exists or file_conflicts.hides_remainder(self._tx, row) else None
 
-    def _result(self, workspace: Workspace, row: RowId) -> Values:
+    def _planned_values(self, workspace: Workspace, row: RowId) -> Values:
         """Return the values that a row will have once the plan is carried out."""
         table = workspace.tables[row[0]]
         stored, base = store_rows.load(self._tx, table, row[1]), base_rows.get(self._tx, row)

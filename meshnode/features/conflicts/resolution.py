@@ -54,7 +54,7 @@ def settled_with(tx: Tx, conflict: Conflict) -> set[bytes]:
 
 def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -> dict[str, Cell] | None:
     """Return the cells that a choice asks for, or None for a delete. Raises UsageError if the conflict is closed."""
-    _unfinished(tx, conflict.id)
+    _require_undecided(tx, conflict.id)
     if isinstance(choice, dict):
         return choice
     return _written_cells(context, tx, conflict, _with_value(context, tx, conflict, choice))
@@ -86,12 +86,12 @@ def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:
 def acknowledge(context: Context, conflict_id: bytes) -> None:
     """Dismiss a conflict without changing the row. It no longer counts as open and is not reopened."""
     with context.transaction() as tx:
-        conflict = _unfinished(tx, conflict_id)
+        conflict = _require_undecided(tx, conflict_id)
         if conflict.status is not Status.ACKNOWLEDGED:
             conflict_store.acknowledge(tx, conflict.id)
 
 
-def _unfinished(tx: Tx, conflict_id: bytes) -> Conflict:
+def _require_undecided(tx: Tx, conflict_id: bytes) -> Conflict:
     """Return a conflict that can still be decided. Raises NotFoundError or UsageError."""
     found = conflict_store.get(tx, conflict_id)
     if found is None:
@@ -106,13 +106,15 @@ def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, 
     entry = context.tables.numbered(tx, conflict.table_no)
     key: Any = cbor.decode_untrusted(conflict.key_bytes)
     state = row_states.get(tx, conflict.table_no, conflict.key_bytes) or RowState()
-    if wanted is None:
+    if wanted is None:  # the delete was chosen
         return [LocalChange(entry.schema, entry.name, key, None)] if state.exists else []
     _, table = require_table(context, tx, entry.schema, entry.name)
     if not (state.exists and whole_rows.is_whole(state, table.columns)):
         row = {**_undeleted(tx, entry, table, key), **wanted}
         incomplete = whole_rows.WholeRows(tx, entry, table).is_incomplete(conflict.key_bytes, state)
-        if incomplete or not state.exists or (conflict.column is None and state.cleared(row)):
+        # The row may have been inserted again, and then only undoing the delete brings its cleared cells back.
+        undoes_delete = conflict.column is None and state.cleared(row)
+        if incomplete or not state.exists or undoes_delete:
             _check_restorable(tx, entry, conflict, state, lacks_columns=bool(table.columns.keys() - row.keys()))
             parts = payloads(row, len(conflict.key_bytes))  # the row may not fit in one event
             first, *rest = (LocalChange(entry.schema, entry.name, key, part) for part in parts)

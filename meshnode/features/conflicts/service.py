@@ -35,9 +35,7 @@ from meshnode.features.conflicts.conflict_queries import (
     visible_side,
 )
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, choose_origin, needs_file
-from meshnode.features.conflicts.resolution import (
-    acknowledge,
-)
+from meshnode.features.conflicts.resolution import acknowledge
 from meshnode.model.conflict import ID_BYTES, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
@@ -72,6 +70,7 @@ class ConflictService:
             return await self._runtime.write(lambda engine: _choose_origin(engine.context, named, prefer))
 
         def find(context: Context, tx: Tx) -> tuple[Entry, bytes | Values, bool]:
+            """Return the conflict, the chosen site or cells, and whether an adopted file must carry that out."""
             entry = Entry.of(_find_conflict(tx, named.id.hex()))
             in_file = needs_file(context, tx, entry, own_value=prefer is None)
             if prefer is None:
@@ -146,16 +145,18 @@ class ConflictService:
     async def _for_each_card(self, groups: Sequence[Group], job: Callable[[Card], T], *, writes: bool) -> list[T]:
         """Run a job on each group's card, and return the results in their order."""
 
-        def run(places: list[int], scope: Scope) -> dict[int, T]:
-            return {at: job(Card(scope, _reloaded(scope.causes.tx, groups[at]))) for at in places}
+        def run(indexes: list[int], scope: Scope) -> dict[int, T]:
+            return {at: job(Card(scope, _reloaded(scope.causes.tx, groups[at]))) for at in indexes}
 
         batches, results = defaultdict(list), dict[int, T]()
         for at, group in enumerate(groups):
             # A decision about whole rows must see the file as the previous one left it.
             is_alone = writes and group.lead.kind not in (Kind.CELL, Kind.ORIGIN)
-            batches[group.row[0], is_alone, at if is_alone else at // _CELLS_AT_ONCE].append(at)
-        for (table_no, _, _), places in batches.items():
-            results |= await self._in_scope(table_no, partial(run, places), writes=writes)
+            table_no, _ = group.row
+            batch_no = at if is_alone else at // _CELLS_AT_ONCE
+            batches[table_no, is_alone, batch_no].append(at)  # each batch is one transaction
+        for (table_no, _, _), indexes in batches.items():
+            results |= await self._in_scope(table_no, partial(run, indexes), writes=writes)
         return [results[at] for at in sorted(results)]
 
     async def _in_scope(self, table_no: int, job: Callable[[Scope], T], *, writes: bool) -> T:
@@ -194,6 +195,7 @@ def _reloaded(tx: Tx, group: Group) -> Group:
 
 
 def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event | None:
+    """Resolve one conflict with a site's side or the user's own cells, and return the last event that it signs."""
     entry = Entry.of(_find_conflict(scope.causes.tx, conflict_id.hex()))
     pick = Pick(entry, choice if isinstance(choice, dict) else _side_of(scope.causes.tx, entry, choice))
     return Plan(scope, [pick]).carry_out()

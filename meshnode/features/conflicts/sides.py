@@ -61,7 +61,8 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
     ordered = sorted(found.values(), key=lambda each: each.side.rank)
     totals, seen = Counter(each.side.site for each in ordered), Counter[bytes]()
     for each in ordered:
-        seen[site := each.side.site] += 1
+        site = each.side.site
+        seen[site] += 1
         place = {1: " first", 2: " second"}.get(seen[site], f" no. {seen[site]}") if totals[site] > 1 else ""
         each.owner = f"{causes.device(each.side)}'s{place}"
     return ordered
@@ -99,17 +100,19 @@ def card_sides(causes: Causes, group: Group) -> list[CardSide]:
     """Format the versions of a group."""
     lead = group.lead
     if lead.kind in (Kind.DELETE, Kind.ORPHAN):
-        return _against_delete(causes, group)
+        return _format_delete_sides(causes, group)
     found = [each for each in candidates(causes, group) if lead.kind is Kind.CELL or each.side.is_write]
-    sides = [_version(causes, each, found[0] if each is found[-1] else found[-1]) for each in found]
+    # Each is compared with the latest version, and the latest with the earliest.
+    sides = [_format_version(causes, each, found[0] if each is found[-1] else found[-1]) for each in found]
     if lead.column is not None and not any(each.shown for each in found) and not causes.is_missing(lead.row):
+        # The cell has been written since, so show its present value too.
         now = {lead.column: causes.values(lead.row).get(lead.column)}
         later = CardSide(heading=_LATER, shown=True)
         sides.append(_with_fields(later, causes, lead.row, now, _cells(found[-1]), clashing=now))
     return sides
 
 
-def _version(causes: Causes, version: Candidate, other: Candidate) -> CardSide:
+def _format_version(causes: Causes, version: Candidate, other: Candidate) -> CardSide:
     """Format one version for a card, marking where it differs from `other`."""
     entry, cells = version.entry, _cells(version)
     noun = causes.noun(entry.row) if entry.kind in (Kind.UNIQUE, Kind.SAME_ID) else "version"
@@ -125,7 +128,7 @@ def _version(causes: Causes, version: Candidate, other: Candidate) -> CardSide:
     return _with_fields(side, causes, version.row, cells, _cells(other), clashing=clashing)
 
 
-def _against_delete(causes: Causes, group: Group) -> list[CardSide]:
+def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
     """Show the delete beside the first few rows that conflict with it, and mark what each write changed."""
     lead, gone = group.lead, is_gone(causes, group)
     if lead.kind is Kind.ORPHAN and lead.row == group.row:
@@ -154,11 +157,14 @@ def _against_delete(causes: Causes, group: Group) -> list[CardSide]:
 def _with_fields(
     side: CardSide, causes: Causes, row: RowId, cells: Values, other: Values, *, clashing: Collection[str]
 ) -> CardSide:
-    """Add the clashing columns, then those that differ, and then the rest. Keys and nulls say little."""
+    """Return a side with its most relevant cells: the `clashing` ones, those that differ from `other`, then the rest.
+
+    Key columns, and columns that are null in both versions, are left out.
+    """
     key, parents = queries.key_of(row[1]), causes.parent_names(row, cells)
     most = value_display.CHARACTERS if len(cells) == 1 else _CHARACTERS_IN_ROW
 
-    def is_telling(name: str) -> bool:
+    def is_informative(name: str) -> bool:
         return name not in key and (cells.get(name) is not None or other.get(name) is not None)
 
     def formatted(name: str) -> CardField:
@@ -167,7 +173,7 @@ def _with_fields(
         return value_display.field(name, cells.get(name), other.get(name), most=most)
 
     columns = without_origin(without_internal({**other, **cells}))
-    names = [name for name in columns if name in clashing or name in parents or is_telling(name)]
+    names = [name for name in columns if name in clashing or name in parents or is_informative(name)]
     names.sort(key=lambda name: (name not in clashing, same_value(cells.get(name), other.get(name)), name))
     shown = [replace(formatted(name), clashes=name in clashing) for name in names[:_COLUMNS]]
     more = f"And {pluralize(len(names) - _COLUMNS, 'more column')}." if len(names) > _COLUMNS else ""

@@ -38,6 +38,7 @@ def field(column: str, value: Any, other: Any = None, *, most: int = CHARACTERS)
     text, note = _text_and_note(value)
     pieces = [(text, False)]
     if isinstance(value, str) and isinstance(other, str) and not note and value != other:
+        # JSON is compared in indented form, unless its whitespace is the only difference.
         indented = _indented(value), _indented(other)
         pieces = list(_compare(*(indented if indented[0] != indented[1] else (value, other))))
     elif other is not None and type(other) is not type(value):

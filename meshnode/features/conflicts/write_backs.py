@@ -103,9 +103,9 @@ class WriteBacks:
                 is_empty = False
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if is_empty else RETRY_MS / 1000):
-                    await storage.changed.until(partial(self._has_news, seen))
+                    await storage.changed.until(partial(self._has_queued_since, seen))
 
-    def _has_news(self, seen: int) -> bool:
+    def _has_queued_since(self, seen: int) -> bool:
         return self._runtime.storage.engine.context.pending.merges != seen
 
     async def finish(self) -> None:
@@ -117,13 +117,14 @@ class WriteBacks:
                 self._runtime.peers.log_grew()
 
     async def _write(self, plans: Sequence[_Plan]) -> None:
+        """Carry out plans in one transaction. If a result is refused, retry them in smaller parts."""
         delay_ms = EDITORS_FIRST_MS if self._runtime.running else 0
         try:
             await self._runtime.storage.transact(
                 lambda context, tx: _carry_out(context, tx, self._runtime.files, plans, delay_ms)
             )
         except (UsageError, NoRoomError, NotFoundError, MembershipError):  # a constraint or the quota refuses a result
-            if all(each.view is None for each in plans):
+            if all(each.view is None for each in plans):  # nothing was to be written, so no result is to blame
                 raise
             # One refused row rolls back the whole page, so retry the rows singly to find it.
             for each in plans if len(plans) > 1 else [_fallback(plans[0])]:
@@ -142,6 +143,7 @@ def _fallback(refused: _Plan) -> _Plan:
 
 
 def _plan_page(tx: Tx) -> Iterator[_Plan]:
+    """Yield plans for the next rows that are due. A damaged row gets an empty plan, so its conflicts are listed."""
     size, periods = 0, None
     for queued in merge_queue.due(tx, wall_ms(), _PAGE_ROWS):
         try:
@@ -169,19 +171,25 @@ def _plan(tx: Tx, periods: Periods, queued: QueuedRow) -> _Plan:
         len(each) for write in heads.writes for each in write.cells.values() if isinstance(each, str | bytes)
     )
     if revived := heads.revived_by_write_backs():
-        # The new delete includes no more than the one that it repeats.
-        plan.view, plan.editors = View(stale=dict.fromkeys(revived, DELETED)), {each.site for each in heads.writes}
-    elif not WholeRows(tx, entry, table).is_incomplete(queued.key, state):
-        cells: dict[str, _Cell] = {}
-        undecided = {each.id for each in conflict_store.derived(tx, table.no, queued.key) if not each.is_dismissed}
-        for clash in heads.clashes(table.merged_columns):
-            name, conflict_id = clash.column, id_of(entry, queued.key, clash)
-            if name is not None and conflict_id in undecided and (winner := heads.winner(name)) and winner.claims:
-                if name not in cells:
-                    cells[name] = _Cell(name, table.merge_rules[name], CellHistory(heads, name), winner)
-                cells[name].losers[conflict_id] = clash.heads[name]
-        for cell in cells.values():
-            _add_cell(tx, plan, cell)
+        # The new delete declares those cells unseen, so that it replaces no more edits than the first one did.
+        plan.view = View(stale=dict.fromkeys(revived, DELETED))
+        plan.editors = {each.site for each in heads.writes}
+        return plan
+    if WholeRows(tx, entry, table).is_incomplete(queued.key, state):  # its conflict with a delete comes first
+        return plan
+    cells: dict[str, _Cell] = {}
+    undecided = {each.id for each in conflict_store.derived(tx, table.no, queued.key) if not each.is_dismissed}
+    for clash in heads.clashes(table.merged_columns):
+        name, conflict_id = clash.column, id_of(entry, queued.key, clash)
+        if name is None or conflict_id not in undecided:
+            continue
+        winner = heads.winner(name)
+        if winner and winner.claims:  # a merge must know which edits the winner includes already
+            if name not in cells:
+                cells[name] = _Cell(name, table.merge_rules[name], CellHistory(heads, name), winner)
+            cells[name].losers[conflict_id] = clash.heads[name]
+    for cell in cells.values():
+        _add_cell(tx, plan, cell)
     return plan
 
 
@@ -254,6 +262,7 @@ def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], d
         # An event that arrived during the merge has queued the row again, so this result is out of date.
         if not merge_queue.is_unchanged(tx, queued):
             continue
+        # The edits' authors write first, so that not every device signs the same result.
         is_others_turn = context.site not in plan.editors and 0 <= now_ms - queued.since_ms < delay_ms
         if plan.awaits_content or (plan.view is not None and (is_others_turn or context.env.writes_paused())):
             merge_queue.postpone(tx, queued, now_ms + RETRY_MS)

@@ -55,13 +55,13 @@ def end_migration(workspace: Workspace, written_ms: int) -> None:
 
 
 def announce_tables(workspace: Workspace, options: FileOptions, creations: Mapping[str, Creation]) -> None:
-    """Publish the definitions that have changed."""
+    """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed."""
     carrier = _profile_carrier(workspace, options)
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
         if no not in workspace.tables:
             announce_removal(workspace.context, workspace.tx, no)
         elif binding.name not in options.created:
-            merge_rules.inherit(workspace.context, workspace.tx, no, binding.renamed)
+            merge_rules.inherit(workspace.context, workspace.tx, no, binding.renamed)  # renamed columns keep theirs
             definition = _definition(
                 workspace, workspace.tables[no], binding, options.flags.table(binding.name).references
             )
@@ -71,8 +71,9 @@ def announce_tables(workspace: Workspace, options: FileOptions, creations: Mappi
             publish(workspace.context, workspace.tx, replace(definition, file=file))
         else:  # a table of `table add`, which the file only shows
             table = workspace.tables[no]
-            key, others = ([_plain(each) for each in part] for part in (table.app.key, table.app.columns.values()))
-            publish(workspace.context, workspace.tx, TableDefinition(table.schema, table.name, (*key,), (*others,)))
+            key = tuple(map(_name_and_type, table.app.key))
+            others = tuple(map(_name_and_type, table.app.columns.values()))
+            publish(workspace.context, workspace.tx, TableDefinition(table.schema, table.name, key, others))
 
 
 def announce_removal(context: Context, tx: Tx, table_no: int) -> None:
@@ -83,7 +84,10 @@ def announce_removal(context: Context, tx: Tx, table_no: int) -> None:
 
 
 def _profile_carrier(workspace: Workspace, options: FileOptions) -> int | None:
-    """Return the table whose definition has the profile: the first of those that reach the most members."""
+    """Return the table in whose definition the file's profile is published.
+
+    A definition reaches only the members that get its table, so shared tables are preferred, and then raw ones.
+    """
 
     def narrowness(no: int) -> tuple[bool, bool, int]:
         table_class = workspace.context.tables.numbered(workspace.tx, no).table_class
@@ -96,12 +100,15 @@ def _profile_carrier(workspace: Workspace, options: FileOptions) -> int | None:
 def _definition(
     workspace: Workspace, table: BoundTable, binding: Binding, answers: Mapping[str, object]
 ) -> TableDefinition:
-    """Describe a table for the members: its columns and constraints, and what migrations have done to it."""
+    """Describe a table for the members: its columns and constraints, and what migrations have done to it.
+
+    `answers` has what the user has said about the tables that columns refer to without a foreign key.
+    """
     app = table.app
-    key = [*map(_plain, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
+    key = [*map(_name_and_type, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
     others = [
         replace(
-            _plain(column),
+            _name_and_type(column),
             not_null=column.not_null,
             default=default if columns.is_small(default := table.checks.defaults.get(name)) else None,
             filler=binding.fillers.get(name),
@@ -118,18 +125,19 @@ def _definition(
         workspace.file_no,
         app.name,
         app.rowid_key,
-        tuple(each.columns for each in app.indexes if each.columns and set(each.collations) == {"BINARY"}),
-        tuple(
+        # Only plain constraints are published, which a member can recreate from column names alone.
+        uniques=tuple(each.columns for each in app.indexes if each.columns and set(each.collations) == {"BINARY"}),
+        references=tuple(
             ForeignKey(each.columns, each.parent, each.parent_columns, each.on_delete or _NO_ACTION)
             for each in app.references
             if not each.is_alternative
         ),
-        tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
+        answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,
         choices=earlier.file.choices if earlier and earlier.file else (),
     )
     return TableDefinition(table.schema, table.name, tuple(key), tuple(others), file)
 
 
-def _plain(column: Column) -> ColumnDefinition:
+def _name_and_type(column: Column) -> ColumnDefinition:
     return ColumnDefinition(column.name, store_type(column))

@@ -27,7 +27,8 @@ def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Seque
     found = db.execute(f"{counted} ORDER BY 2 DESC LIMIT 2").fetchall()
     if not found:
         return None
-    (value, count), (_, runner_up) = (*found, (None, 0))[:2]
+    value, count = found[0]
+    runner_up = found[1][1] if len(found) > 1 else 0  # how many rows have the next commonest value
     required = table.columns[name].not_null and table.columns[name].default is None
     # The commonest value counts if it repeats. One row is enough if the migration had to supply a value.
     if count > max(runner_up, 1) or (is_fresh and required and not runner_up and not known):

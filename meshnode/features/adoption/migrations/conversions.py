@@ -32,14 +32,14 @@ class Conversions:
         self._provenance = workspace.provenance(self._table)
 
     def yields_to_file(self, column: str, rank: Rank, value: Any, shown: Values) -> bool:
-        """Return whether a value holds nothing new for a file that has shown this version of the row."""
+        """Return whether a migration wrote `value`, from no edit beyond the row that the file has `shown`."""
         # A filler holds no edit, but any other result of a migration may be a converted one.
         if self._provenance.is_filler(column, rank, value):
             return True
         return self._provenance.is_generated(column, rank, value) and self.started_from(column, rank, shown)
 
     def yields_to_event(self, column: str, rank: Rank, value: Any, rival: Rank) -> bool:
-        """Return whether a value holds nothing new for the author of a concurrent event."""
+        """Return whether a migration wrote `value`, from no edit that the concurrent write `rival` had missed."""
         if self._provenance.is_filler(column, rank, value) or self.was_reproduced(column, rank, value, rival):
             return True
         return self._provenance.is_generated(column, rank, value) and self.shares_input(column, rank, rival)
@@ -50,14 +50,15 @@ class Conversions:
 
     def was_reproduced(self, column: str, rank: Rank, value: Any, rival: Rank) -> bool:
         """Return whether the rival's author got the same value from its own migration, and has replaced it."""
-        return self._provenance.came_with_migration(rank) and any(
-            self._provenance.came_with_migration(each.rank) and same_value(each.cells[column], value)
-            for each in self._upserts(column)
-            if each.site == rival[SITE_OF_RANK] != rank[SITE_OF_RANK] and each.rank < rival
-        )
+        came_with_migration, rival_site = self._provenance.came_with_migration, rival[SITE_OF_RANK]
+        if not came_with_migration(rank) or rival_site == rank[SITE_OF_RANK]:
+            return False
+        replaced = (each for each in self._upserts(column) if each.site == rival_site and each.rank < rival)
+        return any(came_with_migration(each.rank) and same_value(each.cells[column], value) for each in replaced)
 
     def started_from(self, column: str, rank: Rank, shown: Values) -> bool:
         """Return whether a migration's event converted no edit that this version of the row lacks."""
+        # The latest write with the shown value tells which edits that version includes.
         equal = [each for each in self._upserts(column) if same_value(each.cells[column], shown.get(column))]
         return self._has_seen_input(column, rank, equal[0] if equal else None)
 
@@ -84,14 +85,17 @@ class Conversions:
             return False
         if inputs:
             return viewer is not None and all(_includes(viewer, each, column) for each in inputs)
-        # A new column may be computed from one that is gone.
-        sources = (each for name, each in ranks.items() if name not in self._table.cells)
+        # The column is new, and may be computed from dropped ones. The viewer has seen their values only if they
+        # came with the row's insert, or are its own.
+        dropped = (each for name, each in ranks.items() if name not in self._table.cells)
+        insert = min(self._writes)
         site = self._workspace.context.site if viewer is None else viewer.site
-        return all(each == min(self._writes) or each[SITE_OF_RANK] == site for each in sources)
+        return all(each == insert or each[SITE_OF_RANK] == site for each in dropped)
 
     def _may_lack_events(self, after: Rank, before: Rank) -> bool:
         """Return whether some device may have compacted away a write between these two."""
         tx, table, members = self._workspace.tx, self._table, self._workspace.context.membership.by_site
+        # A device publishes a cut when it compacts. It matters if it came after both, and covers the earlier one.
         cuts = filter(None, (schema_records.cut_by(tx, site, table.schema, table.name) for site in members))
         return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
 

@@ -57,11 +57,15 @@ class TableWaits:
 
     def delays_changeset(self, rows: Iterable[RowId]) -> bool:
         """Return whether one of these rows was written together with a table that the file lacks."""
-        for table, stored in filter(None, map(self._changed, rows) if self._created else ()):
+        if not self._created:
+            return False
+        for table, stored in filter(None, map(self._load_if_changed, rows)):
             defined = self._workspace.mesh.table(table.schema, table.name)
             state = stored.state
             ranks = filter(None, (state.tombstone, state.upsert, *state.columns.values()))
-            if self._await(name for rank in ranks for name in defined.created_with(rank) if name in self._created):
+            if self._record_wait(
+                name for rank in ranks for name in defined.created_with(rank) if name in self._created
+            ):
                 return True
         return False
 
@@ -71,22 +75,22 @@ class TableWaits:
 
     def _names_table(self, row: RowId) -> bool:
         """Return whether a changed row's key or text names a missing table, as the id 7 in `fields` names `field_7`."""
-        changed = self._changed(row)
+        changed = self._load_if_changed(row)
         if changed is None or not changed[1].whole:
             return False
         table, stored = changed
         identifiers, values = self._identifiers_in(table), stored.values
         texts = (value for value in map(values.get, table.app.columns) if isinstance(value, str))
         words = (fold(str(each)) for each in (*table.app.key_of(values), *texts))
-        return self._await(identifiers[word] for word in words if word in identifiers)
+        return self._record_wait(identifiers[word] for word in words if word in identifiers)
 
-    def _await(self, tables: Iterable[str]) -> bool:
+    def _record_wait(self, tables: Iterable[str]) -> bool:
         """Remember that a row waits for these tables, and return whether there are any."""
         found = set(tables)
         self.awaited |= found
         return bool(found)
 
-    def _changed(self, row: RowId) -> tuple[BoundTable, StoreRow] | None:
+    def _load_if_changed(self, row: RowId) -> tuple[BoundTable, StoreRow] | None:
         """Return a row's table and the store's version, unless the file has that already."""
         tx, table = self._workspace.tx, self._workspace.tables.get(row[0])
         stored = None if table is None else store_rows.load(tx, table, row[1])
@@ -117,10 +121,13 @@ class TableWaits:
 
 
 def identifiers_in(table: str, others: Iterable[str]) -> dict[str, str]:
-    """Return which of the other tables each value would name in a table: in `fields`, 7 names `field_7`."""
+    """Map the values by which a row of `table` may name one of the other tables to that table.
+
+    A row of `fields` names `field_7_link` by its full name, by the suffix `7_link`, or by either end of it, such as 7.
+    """
     stems = "|".join(map(re.escape, sorted(TableName(table).model_stems, key=len, reverse=True)))
     found = {}
-    for name in sorted(others, key=len, reverse=True):
+    for name in sorted(others, key=len, reverse=True):  # the shortest name wins a shared value
         found[fold(name)] = name
         if rest := re.search(rf"(?:^|_)(?:{stems})(?:_|(?=[0-9]))(.+)", fold(name)):
             found.update(dict.fromkeys((rest[1], rest[1].partition("_")[0], rest[1].rpartition("_")[2]), name))
@@ -129,9 +136,12 @@ def identifiers_in(table: str, others: Iterable[str]) -> dict[str, str]:
 
 def check_moved_ids(state: FileState, table: str, moved: Iterable[object]) -> None:
     """Raise QuestionError if a merge gives another id to the row that one of the file's own tables is named after."""
-    # A table with one origin has not been joined with a member's. `table_names` is None until the first capture.
+    is_first_capture = state.table_names is None
+    if state.existing is not Existing.MERGE or not is_first_capture:
+        return
+    # A table with one origin was created only here, and has not been joined with a member's.
     own = (name for name, each in state.runtime_tables.items() if each.objects and len(each.origins) == 1)
-    named = identifiers_in(table, own) if state.existing is Existing.MERGE and state.table_names is None else {}
+    named = identifiers_in(table, own)
     if found := sorted(named[str(each)] for each in moved if str(each) in named):
         raise about_table_named_by_id(found[0], table)
 

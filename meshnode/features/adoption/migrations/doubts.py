@@ -53,7 +53,7 @@ def _settle_row(workspace: Workspace, row: RowId, doubts: list[Doubt], events: S
     stored = store_rows.load(workspace.tx, table, row[1])
     for doubt in doubts:
         others = [each for each in events if each.rank != doubt.ours.rank]  # a value must not explain itself
-        wins, is_conflict = _History(workspace.provenance(table), workspace.bindings[table.no], others).judge(doubt)
+        wins, is_conflict = _History(workspace.provenance(table), workspace.bindings[table.no], others).decide(doubt)
         if wins and doubt.column is not None:
             changes.append(table.change(events[-1].key or {}, {doubt.column: doubt.ours.value}))
         if doubt.replaces is not None:
@@ -81,32 +81,38 @@ class _History:
         self._binding = binding
         self._events = events
 
-    def judge(self, doubt: Doubt) -> tuple[bool, bool]:
-        """Return whether the file's value replaces the mesh's, and whether the two are in conflict."""
+    def decide(self, doubt: Doubt) -> _Decision:
+        """Decide whether the file's value replaces the mesh's, and whether the two are in conflict."""
         column, theirs = doubt.column, doubt.theirs
-        harmless = all(self.explains(name, value, is_deleted=column is None) for name, value in doubt.changed.items())
-        if column is None or not doubt.contests:
-            return False, not harmless
-        if self.replaces_copy(doubt):
-            return True, False
-        if not harmless and self.replaces_rewrite(doubt):
-            return True, not self._provenance.is_generated(column, theirs.rank, theirs.value)
-        wins = self.is_later_edit(doubt)
-        return wins, wins or not harmless
+        harmless = all(
+            self.is_harmless(name, value, is_deleted=column is None) for name, value in doubt.changed.items()
+        )
+        if column is None or not doubt.contests:  # signing has picked the winner already
+            return _Decision(wins=False, is_conflict=not harmless)
+        if self.replaces_copy(doubt):  # theirs is an outdated copy from before a rename
+            return _Decision(wins=True, is_conflict=False)
+        if not harmless and self.replaces_rewrite(doubt):  # ours seems typed; theirs may have been too
+            theirs_is_generated = self._provenance.is_generated(column, theirs.rank, theirs.value)
+            return _Decision(wins=True, is_conflict=not theirs_is_generated)
+        if self.is_later_edit(doubt):  # two edits, one under each name of the column
+            return _Decision(wins=True, is_conflict=True)
+        return _Decision(wins=False, is_conflict=not harmless)
 
-    def explains(self, column: str, value: Any, *, is_deleted: bool) -> bool:
-        """Return whether a value is another migration's result, or was replaced before a rename.
-
-        The engine compares the last write under a former name with a delete, but not with writes under the new name.
-        """
-        migrated = (each for rank, each in self._writes(column) if self._provenance.came_with_migration(rank))
-        carried = (each for _, each in self._former_writes(column)[: None if is_deleted else -1])
-        return _is_among(value, (*migrated, *carried))
+    def is_harmless(self, column: str, value: Any, *, is_deleted: bool) -> bool:
+        """Return whether a value needs no conflict: another migration produced it, or it predates a column's rename."""
+        migrated = [each.value for each in self._writes(column) if self._provenance.came_with_migration(each.rank)]
+        before_rename = [each.value for each in self._former_writes(column)]
+        if not is_deleted:
+            # The last one may be an edit that a write under the new name has missed. The engine does not find that
+            # conflict, although it does find one with a delete.
+            before_rename = before_rename[:-1]
+        return _is_among(value, (*migrated, *before_rename))
 
     def replaces_copy(self, doubt: Doubt) -> bool:
         """Return whether the mesh's value was merely copied from a renamed column, and the file's is newer."""
         old = [value for _, value in self._former_writes(doubt.column)]
         is_copy = _is_among(doubt.theirs.value, old) and self._provenance.came_with_migration(doubt.theirs.rank)
+        # Ours is newer if it is the last value under the former name, or was never there at all.
         return is_copy and (same_value(doubt.ours.value, old[-1]) or not _is_among(doubt.ours.value, old))
 
     def replaces_rewrite(self, doubt: Doubt) -> bool:
@@ -122,12 +128,18 @@ class _History:
         return bool(old) and same_value(old[-1].value, doubt.ours.value) and old[-1].rank > doubt.theirs.rank
 
     def _former_writes(self, column: str | None) -> list[_Write]:
+        """Return the writes to a column under the name that it had before a rename."""
         return self._writes(self._binding.renamed.get(column or ""))
 
     def _writes(self, column: str | None) -> list[_Write]:
         return [
             _Write(each.rank, each.columns[column]) for each in self._events if each.columns and column in each.columns
         ]
+
+
+class _Decision(NamedTuple):
+    wins: bool  # the file's value is signed
+    is_conflict: bool
 
 
 class _Write(NamedTuple):

@@ -25,10 +25,34 @@ _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
 
 
+class _ColumnChange:
+    """How the values of one column have changed in a snapshot."""
+
+    def __init__(self) -> None:
+        self.rows = 0
+        self._factor = math.nan
+        self._old_values: set[Any] = set()  # up to two
+
+    def add(self, old: Any, new: Any) -> None:
+        """Count one row's change, and check whether it has the same factor as all before it."""
+        factor = _factor(old, new)
+        # NaN says that the rows disagree. No factor is close to NaN, so it stays.
+        agrees = self.rows == 0 or math.isclose(self._factor, factor, rel_tol=1e-14)
+        self._factor = factor if agrees else math.nan
+        self.rows += 1
+        if len(self._old_values) < 2:
+            self._old_values.add(old)
+
+    @property
+    def is_scaled(self) -> bool:
+        """Whether one factor explains all changes. Any change to a single value has a factor, so it takes two."""
+        return len(self._old_values) > 1 and math.isfinite(self._factor)
+
+
 def record_rewrites(
     workspace: Workspace, table: BoundTable, version: AppVersion, largest_update: int, *, has_other_notes: bool
 ) -> bool:
-    """Remember the columns that changed. Return whether other writes could pass for part of a sweep.
+    """Remember the columns that the migration to `version` changed. Return whether a sweep may hide a user's writes.
 
     A column is swept if one statement has updated every row, or if one factor explains all its changes.
 
@@ -36,36 +60,34 @@ def record_rewrites(
     other writes too.
     """
     binding = bindings.read_binding(workspace.tx, table.no)
-    changed = Counter[str]()
-    factors = dict[str, float]()
-    shown = existing = file_rows.count_shown(workspace.tx, table.no)
-    has_edits, inputs = False, defaultdict[str, set[Any]](set)
+    rows = file_rows.count_shown(workspace.tx, table.no)
+    changes = defaultdict[str, _ColumnChange](_ColumnChange)
+    has_edits = False
+    inserted = 0
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             has_edits |= bool(base.unsigned.written)
+            # These changed together with this migration. The postponed ones did with an earlier one.
             for name in set(base.unsigned.unproven).difference(base.unsigned.postponed):
-                changed[name] += 1
-                factor = _factor(base.values.get(name), base.own.get(name))
-                # NaN says that the rows disagree. No factor is close to NaN, so it stays.
-                factors[name] = factor if math.isclose(factors.get(name, factor), factor, rel_tol=1e-14) else math.nan
-                if len(inputs[name]) < 2:  # any change to a single value has a factor, so it takes two
-                    inputs[name].add(base.values.get(name))
+                changes[name].add(base.values.get(name), base.own.get(name))
         elif not base.hidden:
-            existing -= 1  # an inserted row
+            inserted += 1
 
-    def extended(versions: dict[str, list[bytes]], names: list[str]) -> dict[str, list[bytes]]:
+    def with_version(versions: dict[str, list[bytes]], names: list[str]) -> dict[str, list[bytes]]:
         return {**versions, **{name: [*versions.get(name, []), version.id][-_VERSIONS_KEPT:] for name in sorted(names)}}
 
     # One changed row among several is more likely an edit than a rewrite.
-    rewritten = [name for name, rows in changed.items() if name not in binding.added and rows >= min(2, shown)]
-    scaled = [name for name in changed if len(inputs[name]) > 1 and math.isfinite(factors[name])]
-    swept = list(changed) if largest_update >= max(2, existing) else scaled
+    rewritten = [name for name, each in changes.items() if name not in binding.added and each.rows >= min(2, rows)]
+    scaled = [name for name, each in changes.items() if each.is_scaled]
+    swept = list(changes) if largest_update >= max(2, rows - inserted) else scaled
     after = replace(
-        binding, rewritten_by=extended(binding.rewritten_by, rewritten), swept_by=extended(binding.swept_by, swept)
+        binding,
+        rewritten_by=with_version(binding.rewritten_by, rewritten),
+        swept_by=with_version(binding.swept_by, swept),
     )
     bindings.save(workspace.tx, table.no, workspace.file_no, after)
     # Edits, inserts and other statements are signs of a user. A common factor rules out the last of these.
-    return bool(swept) and (has_edits or existing < shown or (has_other_notes and swept != scaled))
+    return bool(swept) and (has_edits or inserted > 0 or (has_other_notes and swept != scaled))
 
 
 def _factor(old: Any, new: Any) -> float:

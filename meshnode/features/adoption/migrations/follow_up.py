@@ -2,6 +2,8 @@
 
 A value is *generated* if a migration wrote it, and not a user. It is a *filler*, which all rows got in a new column, or
 comes from a *sweep*, an update of a whole column. A side's *rival* is the other side of its conflict.
+
+A conflict is `derived` if its events say which writes they had seen. Otherwise this device has inferred it.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from meshnode.features.adoption.sync import store_rows, unique_choices
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.views import FileView
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.conflict import SITE_OF_RANK, Side, Status
+from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import event_log
@@ -32,12 +34,12 @@ _REASON: Final = "one of the values came from a migration"
 
 
 def retry_waiting(workspace: Workspace, state: FileState) -> bool:
-    """Queue the rows that waited for a migration again, if a member has published news. Return whether one has."""
+    """Queue the rows that waited for a migration again, if a member's schema has changed. Return whether one has."""
     tx, generation = workspace.tx, workspace.mesh.generation
     if generation == state.schema_generation:
         return False
     state.schema_generation, digest = generation, workspace.mesh.digest()
-    if digest == state.schema_digest:  # each of many choices must not make every hidden row pending
+    if digest == state.schema_digest:  # only users' choices between clashing rows are new, so queue just those rows
         pending_rows.add(tx, unique_choices.rows_with_new_choice(workspace))
         return False
     for table_no in state.waiting:
@@ -46,7 +48,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     workspace.requeue(Queue.WAITING)
     _end_confirmed_sweeps(workspace)
     state.schema_digest, state.waiting = digest, []
-    state.seen_conflict = 0  # the news may prove that a value came from a migration
+    state.seen_conflict = 0  # examine all conflicts again: a value may now prove to be a migration's
     return True
 
 
@@ -69,11 +71,11 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
         changes = []
         for conflict in page:
             if conflict.table_no in workspace.tables and conflict.status is Status.OPEN:
-                changes += _end(workspace, conflict)
+                changes += _restore_edit(workspace, conflict)
         write_captured(workspace.context, tx, ((workspace.now_ms, each) for each in changes))
 
 
-def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
+def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     """Let an edit win over a migration's value, and end their conflict if that loses nothing. Return the writes."""
     table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
     provenance = workspace.provenance(table)
@@ -89,68 +91,91 @@ def _end(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     migrated = _migrated_side(workspace, conflict, stored, conversions)
     if migrated is None or any(conversions.is_lost_value(each.rank) for each in sides):
         return []
-    edit = conflict.theirs if migrated is conflict.ours else conflict.ours
+    edit = _rival(conflict, migrated)
     is_harmless = all(conversions.yields_to_event(*cell, edit.rank) for cell in _cells(column, migrated))
     changes = []
-    if edit.rank < migrated.rank:
-        is_current = (stored.latest if column is None else stored.state.columns.get(column)) == migrated.rank
+    if edit.rank < migrated.rank:  # the edit has lost, so its author must write it again
+        is_still_shown = (stored.latest if column is None else stored.state.columns.get(column)) == migrated.rank
         # An edit from an older version is in the old format. A delete is repeated only if that loses no value.
-        can_write = provenance.order(edit.rank) is not Order.OLDER if column else is_harmless and not edit.is_write
-        if not (edit.site == workspace.context.site and is_current and edit.kept and can_write):
-            return []  # only its author restores an edit
+        can_repeat = provenance.order(edit.rank) is not Order.OLDER if column else is_harmless and not edit.is_write
+        if not (edit.site == workspace.context.site and is_still_shown and edit.kept and can_repeat):
+            return []
         changes = [table.change(stored.values, None if column is None else {column: edit.value})]
-    if is_harmless or (changes and not conflict.derived):
+    if is_harmless or (changes and not conflict.derived):  # the new write would itself end a derived conflict
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
     if is_harmless or column is None or not changes:
         return changes
+    # The overwritten value may hold an edit after all, so it stays available in a new conflict.
     view = FileView(workspace, row, stored, {column: edit.value}, changes)
     view.add_conflict(column, Version(edit.rank, edit.value), Version(migrated.rank, stored.values.get(column)))
     return view.changes()
 
 
 def _migrated_side(workspace: Workspace, conflict: Conflict, stored: StoreRow, conversions: Conversions) -> Side | None:
-    """Return the side that should give way because it seems to be only a migration's, or None."""
+    """Return the side that should lose because it seems to be only a migration's result, or None."""
     provenance = workspace.provenance(workspace.tables[conflict.table_no])
-    column = conflict.column
 
-    def seems_generated(side: Side, rival: Side) -> bool:
-        cells = _cells(column, side)
+    def seems_generated(side: Side) -> bool:
+        cells, rival = _cells(conflict.column, side), _rival(conflict, side)
         return bool(cells) and all(
             provenance.seems_generated(*cell) or conversions.was_reproduced(*cell, rival.rank) for cell in cells
         )
 
-    loser, winner = sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
-    found = [side for side, rival in ((loser, winner), (winner, loser)) if seems_generated(side, rival)]
-    if not found or column is None:
-        return next(iter(found), None)
-    if len(found) > 1:
-        # They may differ because only one started from the last edit.
-        if column in provenance.rewritten and not conflict.derived:
-            return {loser.site: winner, winner.site: loser}.get(_last_editor(workspace, conflict) or b"")
-        for side, rival in ((loser, winner), (winner, loser)):
-            if conversions.yields_to_event(column, side.rank, side.value, rival.rank):
-                return side
-        return winner if _last_editor(workspace, conflict) == loser.site != winner.site else None
-    # Only one side seems generated. It stays if it may have been computed from an edit that the other missed.
-    is_ours = found[0] is conflict.ours
-    if column in provenance.rewritten and conflict.derived:
-        side, rival = found[0], conflict.theirs if is_ours else conflict.ours
-        is_reproduced = conversions.was_reproduced(column, side.rank, side.value, rival.rank)
-        is_unclear = not (is_reproduced or conversions.shares_input(column, side.rank, rival.rank))
-    elif column in provenance.rewritten:
-        is_unclear = not is_ours and _converts_unseen_edit(workspace, conflict)
-    else:
-        is_unclear = _filler_may_be_computed(workspace, conflict, stored, is_ours=is_ours)
-    return None if is_unclear else found[0]
+    generated = [side for side in _by_rank(conflict) if seems_generated(side)]
+    if not generated:
+        return None
+    if conflict.column is None:  # a migrated row against a delete
+        return generated[0]
+    if len(generated) == 2:
+        return _outdated_result(workspace, conflict, conversions)
+    return None if _may_hold_unseen_edit(workspace, conflict, generated[0], stored, conversions) else generated[0]
 
 
-def _filler_may_be_computed(workspace: Workspace, conflict: Conflict, stored: StoreRow, *, is_ours: bool) -> bool:
-    """Return whether one side's filler may follow from an edit to a dropped column, which the other side missed."""
-    table = workspace.tables[conflict.table_no]
-    filler, other = (conflict.ours, conflict.theirs) if is_ours else (conflict.theirs, conflict.ours)
-    return workspace.provenance(table).came_with_migration(other.rank) and store_rows.has_edited_dropped(
-        table, stored, filler.rank[SITE_OF_RANK], stored.newest([])
-    )
+def _outdated_result(workspace: Workspace, conflict: Conflict, conversions: Conversions) -> Side | None:
+    """Return which of two migrations' results for a cell missed its last edit, or None if that is unknown.
+
+    A device that has edited a price from 5 to 6 converts it to 600 cents, and the other to an outdated 500.
+    """
+    column = conflict.column or ""
+    earlier, later = _by_rank(conflict)
+    if column in workspace.provenance(workspace.tables[conflict.table_no]).rewritten and not conflict.derived:
+        # The events do not say what they started from, but the last edit's author has certainly seen it.
+        editor = _last_editor(workspace, conflict)
+        if editor == later.site:
+            return earlier
+        return later if editor == earlier.site else None
+    for side in (earlier, later):
+        if conversions.yields_to_event(column, side.rank, side.value, _rival(conflict, side).rank):
+            return side  # its rival has seen every edit that it started from
+    # Without that proof, step in only if the last editor's result is losing.
+    return later if _last_editor(workspace, conflict) == earlier.site != later.site else None
+
+
+def _may_hold_unseen_edit(
+    workspace: Workspace, conflict: Conflict, side: Side, stored: StoreRow, conversions: Conversions
+) -> bool:
+    """Return whether a migration may have computed `side` from an edit that its rival had not seen."""
+    table, column, rival = workspace.tables[conflict.table_no], conflict.column or "", _rival(conflict, side)
+    provenance = workspace.provenance(table)
+    if column not in provenance.rewritten:
+        # A new column. Both migrations may have computed it from a dropped one, which this side's author had edited.
+        first_write = stored.newest([])
+        has_edited_source = store_rows.has_edited_dropped(table, stored, side.site, first_write)
+        return has_edited_source and provenance.came_with_migration(rival.rank)
+    if conflict.derived:
+        rival_had_same_result = conversions.was_reproduced(column, side.rank, side.value, rival.rank)
+        return not (rival_had_same_result or conversions.shares_input(column, side.rank, rival.rank))
+    # Only this device's log is left as evidence, and that shows only what our own write had not seen.
+    return side is not conflict.ours and _converts_unseen_edit(workspace, conflict)
+
+
+def _rival(conflict: Conflict, side: Side) -> Side:
+    return conflict.theirs if side is conflict.ours else conflict.ours
+
+
+def _by_rank(conflict: Conflict) -> list[Side]:
+    """Return the conflict's earlier side, and then the later one, which has won."""
+    return sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
 
 
 def _last_editor(workspace: Workspace, conflict: Conflict) -> bytes | None:
@@ -169,6 +194,7 @@ def _converts_unseen_edit(workspace: Workspace, conflict: Conflict) -> bool:
     """Return whether the other side's migration may have started from an edit that we had not seen when we wrote."""
     provenance = workspace.provenance(workspace.tables[conflict.table_no])
     column = conflict.column or ""
+    # Such an edit reached this log after our write, and is dated before their migration.
     return any(
         position > conflict.position and not provenance.is_generated(column, event.rank, event.columns[column])
         for position, event in event_log.of_row(workspace.tx, conflict.table_no, conflict.key_bytes)

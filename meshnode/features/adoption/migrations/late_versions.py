@@ -48,7 +48,10 @@ def keep_first_results(workspace: Workspace) -> None:
 def _overwritten(
     workspace: Workspace, site: bytes, other: Period, own: Period
 ) -> dict[tuple[int, str], dict[bytes, Rank]]:
-    """Return a member's last writes before its upgrade that this file replaced before its own, by column and key."""
+    """Return the ranks of `site`'s writes that this device has overwritten, by table and column, and then by key.
+
+    Only writes count that each device made shortly before its own upgrade: `other` for that site, `own` for this one.
+    """
     tables = {(each.schema, each.name): each for each in workspace.tables.values()}
     columns = {name: _unconverted(workspace, table, site, other) for name, table in tables.items()}
     found: dict[tuple[int, str], dict[bytes, Rank]] = {}
@@ -66,7 +69,7 @@ def _overwritten(
 
 
 def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: Period) -> set[str]:
-    """Return the columns that a member's node did not see its migration rewrite."""
+    """Return the columns that a member has not reported as migrated, so that a conversion passed for an edit."""
     definition = workspace.mesh.table(table.schema, table.name).by_site.get(site)
     if definition is None or definition.file is None or definition.file.file != upgrade.change.file:
         return set()
@@ -94,7 +97,10 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
     if any(lost_name(column) in (each.columns or ()) and each.rank > rank for each in events):
         return False  # its conflict is recorded already
     writes = [(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
-    return len(writes) > 2 and writes[-2][0] == rank and not same_value(writes[-2][1], writes[-1][1])
+    if len(writes) < 3:  # the original value and two conversions
+        return False
+    (first_rank, first_result), (_, second_result) = writes[-2:]
+    return first_rank == rank and not same_value(first_result, second_result)
 
 
 def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> list[LocalChange]:

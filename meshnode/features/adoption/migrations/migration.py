@@ -39,11 +39,13 @@ def version_delay_s(session: Session, db: sqlite3.Connection) -> float:
     """Return how long to wait if the new writes may be a migration's. Some tools commit its version separately."""
     version = session.file_version
     if version is None or not session.is_announced:
-        return 0
-    if session.is_behind and app_file.first_note_ms(db, session.state.captured_to) is not None:
-        return _DUE_QUIET_S
+        return 0  # there is no published version that could change
+    captured_to = session.state.captured_to
+    if session.is_behind and app_file.first_note_ms(db, captured_to) is not None:
+        return _DUE_QUIET_S  # a member has upgraded, so any new write may be the same migration
+    # Otherwise only a bulk update is suspect, and only in an application that records versions.
     has_versions = version.number or session.ledgers
-    return app_file.QUIET_S if has_versions and app_file.has_bulk_update(db, session.state.captured_to) else 0
+    return app_file.QUIET_S if has_versions and app_file.has_bulk_update(db, captured_to) else 0
 
 
 class Migration:
@@ -56,7 +58,7 @@ class Migration:
         self.changes_version = (
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
         )
-        self._extended = [table for table in session.tables if session.bindings[table.no].added]
+        self._with_new_columns = [table for table in session.tables if session.bindings[table.no].added]
         names = (name for name in schema.application_tables(db) if isinstance(name, str))
         self._table_names = [name for name in names if 0 < len(name.encode()) <= NAME_BYTES]
         after = session.state.captured_to
@@ -66,8 +68,8 @@ class Migration:
 
     def study_new_columns(self) -> None:
         """Store the former name or the filler of each new column."""
-        for table in self._extended:
-            self._study(table)
+        for table in self._with_new_columns:
+            self._analyze_new_columns(table)
 
     def _is_exact(self) -> bool:
         """Return whether the node saw the migration run, and no row was written twice. A user may still have typed."""
@@ -90,16 +92,17 @@ class Migration:
             for table in session.tables:
                 updated, others = self._updates[table.no]
                 if evidence.record_rewrites(workspace, table, AppVersion.of(version), updated, has_other_notes=others):
-                    self.exact = False
+                    self.exact = False  # a user seems to have written too
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
-        for table in session.tables if self.changes_version else self._extended:
+        for table in session.tables if self.changes_version else self._with_new_columns:
             _date_early(workspace, table)
-        migrated = self.changes_version or bool(self._extended)
+        migrated = self.changes_version or bool(self._with_new_columns)
         created, dropped = self._changed_tables(workspace, state)
+        # Members attribute this device's events between `after` and `until_ms` to the migration.
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
-        for table in self._extended:
+        for table in self._with_new_columns:
             evidence.record_fillers(workspace, table, until_ms)
         change = VersionChange(session.file_no, version, after, migrated, until_ms, self.exact and after == clock)
         announce.announce_version(workspace, replace(change, created=created, dropped=dropped))
@@ -111,21 +114,22 @@ class Migration:
     def _changed_tables(self, workspace: Workspace, state: FileState) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the new tables that the snapshot's writes may depend on, and the earlier such tables that are gone."""
         session, options = self._session, self._session.options
-        if state.table_names is None:
+        if state.table_names is None:  # the first capture has nothing to compare with
             return (), ()
         announced = workspace.mesh.versions.created_in(workspace.context.site, session.file_no)
         dropped = tuple(sorted(announced.intersection(state.table_names).difference(self._table_names)))
         if self.changes_version or not (options.whole and options.check_versions):
-            return (), dropped
-        # Every member gets the record, even one that may not have this file's tables.
-        if options.table_class not in (None, TableClass.SHARED) or not workspace.has_queued(Queue.WRITTEN):
-            return (), dropped
+            return (), dropped  # rows wait for the new version instead, or the user has opted out of waiting
+        if options.table_class not in (None, TableClass.SHARED):
+            return (), dropped  # the names would reach members that may not have this file's tables
+        if not workspace.has_queued(Queue.WRITTEN):
+            return (), dropped  # there is no write that could depend on them
         known = {*state.table_names, *options.created, *options.renamed}
         known.update(filter(options.profile.is_local, self._table_names))
         new = (name for name in self._table_names if name not in known and not ledgers.is_scratch(name))
         return tuple(name for name in new if not ledgers.is_tool_table(name, options)), dropped
 
-    def _study(self, table: BoundTable) -> None:
+    def _analyze_new_columns(self, table: BoundTable) -> None:
         """Store the former name of each of a table's new columns, or else the value that it was filled with."""
         session, binding = self._session, self._session.bindings[table.no]
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))

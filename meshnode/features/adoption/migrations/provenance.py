@@ -39,13 +39,16 @@ class Provenance:
         return self._versions.compare(self._version(rank), self._own)
 
     def waiting_cells(self, state: RowState) -> list[str] | None:
-        """Return the cells that the file must be migrated for, or None if that holds for the row's very existence."""
+        """Return the cells written at a later version than the file's, or None if the whole row must wait for it."""
         if not self._any_ahead:
             return []
+        if state.tombstone is not None and self.order(state.tombstone).is_ahead:
+            return None  # it was deleted at that version
         ahead = [name for name, rank in state.columns.items() if self.order(rank).is_ahead]
-        # The row's existence waits if its delete is from a later version, or all of its cells are.
-        deciding = [state.tombstone, *([state.upsert] if state.exists and len(ahead) == len(state.columns) else [])]
-        return None if any(rank is not None and self.order(rank).is_ahead for rank in deciding) else ahead
+        is_all_ahead = state.exists and len(ahead) == len(state.columns)
+        if is_all_ahead and state.upsert is not None and self.order(state.upsert).is_ahead:
+            return None  # it was inserted at that version
+        return ahead
 
     def is_outdated(self, column: str, rank: Rank, *, already: bool = False) -> bool:
         """Return whether a value lacks a rewrite that the file's values have had, and its author has yet to run.
@@ -53,12 +56,13 @@ class Provenance:
         With `already`, the file's latest migration does not count.
         """
         compare = self._versions.compare
-        return any(
-            compare(self._version(rank), rewrite) is Order.OLDER
-            and compare(self._table.version_at(rank[SITE_OF_RANK]), rewrite) is Order.OLDER
-            and compare(rewrite, self._previous if already else self._own) in (Order.OLDER, Order.SAME)
-            for rewrite in self._table.rewritten_by.get(column, ())
-        )
+        for rewrite in self._table.rewritten_by.get(column, ()):
+            written_before = compare(self._version(rank), rewrite) is Order.OLDER
+            if written_before and compare(self._table.version_at(rank[SITE_OF_RANK]), rewrite) is Order.OLDER:
+                file_version = self._previous if already else self._own
+                if compare(rewrite, file_version) in (Order.OLDER, Order.SAME):
+                    return True
+        return False
 
     def awaits_author(self, rank: Rank) -> bool:
         """Return whether an event's author has yet to migrate to the file's version."""
@@ -105,18 +109,18 @@ class Provenance:
         """Return whether an event gave a new column the value that its author found in most rows."""
         defined = self._table.fillers.get(column, {}).get(rank[SITE_OF_RANK])
         if defined is None or 0 < defined.filled_ms < hlc_of_rank(rank).physical:
-            return False
+            return False  # its author has reported no filler, or had filled the column before this event
         return same_value(value, defined.filler) and self.came_with_migration(rank)
 
     def fills(self, column: str, value: Any) -> bool:
         """Return whether the migration that adds a column is known to give this value to the existing rows."""
         defined = self._table.fillers.get(column, {}).values()
         if value is not None and any(same_value(value, each.default) for each in defined):
-            return True
+            return True  # ADD COLUMN gives every row the default
         agreeing = [each for each in defined if same_value(value, each.filler)]
         if not any(each.filled_all for each in agreeing):
-            return False
-        if len(defined) == 1:  # the migration had to supply a value
+            return False  # no device has seen it in every row
+        if len(defined) == 1:  # one device's report is enough only if the migration had to supply a value
             return agreeing[0].not_null and agreeing[0].default is None
         # Two devices must agree on the value, or each have filled in a time or a random value of its own.
         varying = sum(each.filled_all and is_time_or_random(each.filler) for each in defined)

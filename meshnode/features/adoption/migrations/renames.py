@@ -46,11 +46,12 @@ def find_columns(
     added = [name for name in binding.added if name not in binding.renamed]
     traced = ((name, binding.traced[name]) for name in added if name in binding.traced)
     renames = {name: former for name, former in traced if former not in taken and not _is_converted(rows, former, name)}
+    # For the columns without a trace of ALTER TABLE, compare the sampled values.
     old_names = {name for old, _ in rows for name in old}
     for name in (each for each in added if each not in renames):
         former = _source(rows, name, old_names)
         is_free = former in binding.dropped and former not in taken and former not in renames.values()
-        if former and is_free and _bits(rows, former, name, table.checks.defaults.get(name)) >= _COLUMN_BITS:
+        if former and is_free and _evidence_bits(rows, former, name, table.checks.defaults.get(name)) >= _COLUMN_BITS:
             renames[name] = former
     return renames
 
@@ -58,15 +59,18 @@ def find_columns(
 def has_rows_of(db: sqlite3.Connection, table: AppTable, sample: Sequence[Values]) -> bool:
     """Return whether a table is a copy of the one that had these rows. Equal keys alone do not show that."""
     rows = _pair(db, table, sample)
-    if 2 * len(rows) <= len(sample):
+    if 2 * len(rows) <= len(sample):  # it lacks half of the keys
         return False
     formers = {name for old, _ in rows for name in old}.difference(table.key_names)
     defaults = RowChecks(table).defaults
     # A column that repeats the key is no evidence.
     copied = (
-        name for name in table.columns if not any(_agreeing(rows, key, name) == len(rows) for key in table.key_names)
+        name for name in table.columns if not any(_count_equal(rows, key, name) == len(rows) for key in table.key_names)
     )
-    bits = (max((_bits(rows, former, name, defaults.get(name)) for former in formers), default=0) for name in copied)
+    bits = (
+        max((_evidence_bits(rows, former, name, defaults.get(name)) for former in formers), default=0)
+        for name in copied
+    )
     return sum(bits) >= _TABLE_BITS
 
 
@@ -75,36 +79,40 @@ def _pair(db: sqlite3.Connection, table: AppTable, sample: Iterable[Values]) -> 
     return [(without_internal(old), new) for old in sample if (new := app_file.read_row(db, table, table.key_of(old)))]
 
 
-def _agreeing(rows: _Rows, former: str, name: str) -> int:
+def _count_equal(rows: _Rows, former: str, name: str) -> int:
     """Count the rows whose non-null value in the old column `former` is now in the column `name`."""
     return sum(old.get(former) is not None and same_value(old[former], new[name]) for old, new in rows)
 
 
 def _source(rows: _Rows, name: str, old_names: Iterable[str]) -> str | None:
     """Return the old column that agrees best with a new one, or None if the values could be from either of two."""
-    best = Counter({former: _agreeing(rows, former, name) for former in old_names}).most_common(2)
+    best = Counter({former: _count_equal(rows, former, name) for former in old_names}).most_common(2)
     return best[0][0] if best and (len(best) == 1 or best[0][1] > best[1][1]) else None
 
 
 def _is_converted(rows: _Rows, former: str, name: str) -> bool:
     """Return whether the migration also rewrote the column, so that an old value means nothing under the new name."""
-    known = [row for row in rows if row[0].get(former) is not None]
-    filled = [row for row in known if row[0][former]]  # a conversion may well leave zero as it is
-    return any(2 * _agreeing(part, former, name) < len(part) for part in (known, filled))
+    non_null = [(old, new) for old, new in rows if old.get(former) is not None]
+    non_zero = [(old, new) for old, new in non_null if old[former]]  # a conversion may well leave zero as it is
+    return any(2 * _count_equal(part, former, name) < len(part) for part in (non_null, non_zero))
 
 
-def _bits(rows: _Rows, former: str, name: str, default: Any) -> float:
-    """Return how unlikely it is that a new column agrees so well with an old one by chance."""
+def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
+    """Return the evidence, in bits, that the new column `name` is a copy of the old column `former`."""
     counts: Mapping[Any, int] = Counter(new[name] for _, new in rows)
     commonest = max(counts, key=counts.__getitem__)
-    expected = (default, commonest) if counts[commonest] > 1 else (default,)
+    possible_fillers = (default, commonest) if counts[commonest] > 1 else (default,)
     pairs = [(old[former], new[name]) for old, new in rows if old.get(former) is not None]
-    telling = [(old, new) for old, new in pairs if not (same_value(old, new) and new in expected)]
-    same = [new for old, new in telling if same_value(old, new)]
-    # Some rows may have been edited since. Unrelated flags agree in many rows too, so a pattern must nearly be exact.
-    values = sum(map(_rarity, set(same))) if 2 * len(same) > len(telling) else 0
-    is_exact = len(same) >= _AGREEING * len(telling)
-    return values + sum(math.log2(len(rows) / counts[each]) for each in same if is_exact)
+    informative = [(old, new) for old, new in pairs if not (same_value(old, new) and new in possible_fillers)]
+    matches = [new for old, new in informative if same_value(old, new)]
+    bits = 0.0
+    # Rare values, such as names, count if most rows match. The others may have been edited since.
+    if 2 * len(matches) > len(informative):
+        bits += sum(map(_rarity, set(matches)))
+    # Which row has which value counts only if nearly all match, because unrelated flags often match too.
+    if len(matches) >= _AGREEING * len(informative):
+        bits += sum(math.log2(len(rows) / counts[each]) for each in matches)
+    return bits
 
 
 def _rarity(value: Any) -> int:

@@ -36,22 +36,20 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
     mesh = MeshSchema(tx)
     own = AppVersion.of(file.state.version)
     site = meta.read_bytes(tx, meta.SITE)
-    shared = (
-        table for table in mesh.tables.values() if any((s, f.file) == (site, file.no) for s, _, f in table.in_files())
-    )
-    others = {
-        other: version for table in shared for other, _, _ in table.in_files() if (version := table.version_at(other))
-    }
+    others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
+    for table in mesh.tables.values():
+        files = {member: each.file for member, _, each in table.in_files()}
+        if files.get(site) == file.no:
+            others.update({member: version for member in files if (version := table.version_at(member))})
     orders = {other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _TEXTS}
     membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)) if orders else None
     active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
-    texts = {
-        _TEXTS[order].format(
-            device=active[other] or short_text(other), theirs=others[other].label, ours=own.label
-        ): order
-        for other, order in sorted(orders.items())
-        if other in active and other != site
-    }
+    texts = {}
+    for other, order in sorted(orders.items()):
+        if other in active and other != site:
+            device = active[other] or short_text(other)
+            texts[_TEXTS[order].format(device=device, theirs=others[other].label, ours=own.label)] = order
+    # Changes also wait if their author has since been retired or downgraded.
     if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
         text = f"some changes were written at a version after {own.label}, and wait until this file has it"
         texts[text] = Order.NEWER

@@ -10,6 +10,9 @@ each gets a random *origin* where the application creates it, and its copies sha
 | Drops it  |                               | The rows that it had are deleted, and its origin is dropped  |
 | Has it    | Have dropped it               | It is dropped once it has neither rows nor open conflicts    |
 | Has it    | Have dropped it for a new one | It is created again, and shows the rows that are not deleted |
+
+`state.runtime_tables` has this file's record of each table. Its `objects` name the table and its indexes and
+triggers, and are empty once it is dropped. FileChangedError makes the caller read the file's schema again.
 """
 
 from __future__ import annotations
@@ -53,12 +56,12 @@ _ADOPTED: Final = bytes(ORIGIN_BYTES)  # the origin of a table that is older tha
 
 
 @dataclass
-class _Elsewhere:
+class _MemberTables:
     """What the other members say about one table name."""
 
-    live: list[Creation] = field(default_factory=list)  # those that no device has dropped
+    existing: list[Creation] = field(default_factory=list)  # those that no device has dropped
     dropped: set[bytes] = field(default_factory=set)  # the origins of the dropped tables
-    sources: list[Creation] = field(default_factory=list)  # the live ones in files with this file's version
+    sources: list[Creation] = field(default_factory=list)  # the existing ones in files with this file's version
 
 
 class RuntimeTables:
@@ -68,14 +71,14 @@ class RuntimeTables:
         self.problem = ""  # why a member's table is not in the file
         self._session = session
         self._objects: dict[str, tuple[SchemaObject, ...]] = {}  # of the tables that the file has
-        self._elsewhere: dict[str, _Elsewhere] = {}
+        self._of_members: dict[str, _MemberTables] = {}
         self._refused: tuple[object, str] | None = None  # the last failed attempt, and the reason
         self._reported: set[str] = set()
 
     @property
     def gone(self) -> set[str]:
         """The folded names of the tables that were dropped, so that no row need wait for them."""
-        return {fold(name) for name, others in self._elsewhere.items() if not others.live}
+        return {fold(name) for name, others in self._of_members.items() if not others.existing}
 
     @property
     def needs_new_position(self) -> bool:
@@ -88,8 +91,8 @@ class RuntimeTables:
         return any(own.objects and own.since == state.position.count for own in state.runtime_tables.values())
 
     def verify(self, workspace: Workspace, state: FileState) -> None:
-        """Raise FileChangedError if a checkout may have rows for a table that `identify` has not heard of."""
-        if self._session.options.profile.create and self._read_members(workspace, state) != self._elsewhere:
+        """Raise FileChangedError if a member has created or dropped a table since `identify` ran."""
+        if self._session.options.profile.create and self._read_members(workspace, state) != self._of_members:
             raise FileChangedError
 
     # --- Before capture
@@ -100,21 +103,21 @@ class RuntimeTables:
         Return False if the member has dropped that other table, and the deletes of its rows may still be on their way.
         """
         session, patterns = self._session, self._session.options.profile.create
-        if patterns or session.state.runtime_tables or self._elsewhere:
+        if patterns or session.state.runtime_tables or self._of_members:
             names = {each.app.name for each in session.tables} - {*session.options.renamed, *session.options.created}
             self._objects = peer_sql.read_objects(db, [name for name in names if peer_sql.matches(patterns, name)])
             session.update(self._identify)
-        return self._await_deletes_of_namesakes()
+        return self._await_earlier_deletes()
 
-    def _await_deletes_of_namesakes(self) -> bool:
+    def _await_earlier_deletes(self) -> bool:
         """Return False until this device has caught up with a peer, if a member dropped a table named like one here.
 
         Both tables replicate under that name, so the deletes of the old rows must arrive first. `passed` remembers the
         drops that have been waited for.
         """
         session, updated = self._session, dict[str, RuntimeTable]()
-        for name in self._objects.keys() & self._elsewhere.keys():
-            own, dropped = session.state.runtime_tables[name], self._elsewhere[name].dropped
+        for name in self._objects.keys() & self._of_members.keys():
+            own, dropped = session.state.runtime_tables[name], self._of_members[name].dropped
             if dropped.isdisjoint(own.origins) and (rivals := dropped.difference(own.dropped, own.passed)):
                 updated[name] = replace(own, passed=(*own.passed, *sorted(rivals)))
         if updated and not session.host.caught_up():
@@ -125,50 +128,66 @@ class RuntimeTables:
 
     def _identify(self, workspace: Workspace, state: FileState) -> None:
         """Update the stored origins from the file's tables and the members', and publish them."""
-        session, known = self._session, state.runtime_tables
-        bound = {each.name for each in workspace.bindings.values()}
-        for name in [name for name, own in known.items() if own.objects and name not in self._objects]:
-            is_covered = peer_sql.matches(session.options.profile.create, name)
-            if state.table_names is None or fold(name) in session.present or not is_covered:
-                del known[name]  # the file was replaced, or the table no longer syncs in this way
-            elif name not in bound or self._is_migrated(state) or known[name].since == state.position.count:
-                known[name] = _as_dropped(known[name])  # renamed, migrated or perhaps restored, so its rows stay
-        self._elsewhere = self._read_members(workspace, state)
+        self._record_absent_tables(workspace, state)
+        self._of_members = self._read_members(workspace, state)
         if clashes := [table.app.name for table in self._tables() if not self._join(workspace, state, table)]:
             raise questions.about_table_clash(sorted(clashes))
-        state.same_tables = []
+        state.same_tables = []  # the user's answers to that question have been applied
         self._publish(workspace, state)
+
+    def _record_absent_tables(self, workspace: Workspace, state: FileState) -> None:
+        """Update the records of tables that are absent for another reason than a DROP, so that no row is deleted."""
+        session, known = self._session, state.runtime_tables
+        bound = {each.name for each in workspace.bindings.values()}
+        is_new_file = state.table_names is None
+        for name in [name for name, own in known.items() if own.objects and name not in self._objects]:
+            is_covered = peer_sql.matches(session.options.profile.create, name)
+            no_longer_tracked = fold(name) in session.present or not is_covered
+            was_renamed = name not in bound
+            may_be_backup = known[name].since == state.position.count  # no checkout since the table was created
+            if is_new_file or no_longer_tracked:
+                del known[name]
+            elif was_renamed or self._is_migrated(state) or may_be_backup:
+                known[name] = _as_dropped(known[name])
 
     def _join(self, workspace: Workspace, state: FileState, table: BoundTable) -> bool:
         """Give a table the origins of the members' tables with its name. Return False if one may be another table."""
         name = table.app.name
         own = state.runtime_tables.get(name, RuntimeTable())
-        others = self._elsewhere.get(name, _Elsewhere())
+        others = self._of_members.get(name, _MemberTables())
         origins = set(own.origins or self._first_origins(workspace, state, name, others))
-        if origins.isdisjoint(others.dropped):
-            origins = _with_linked(origins, others.live)
-            rivals = [each for each in others.live if origins.isdisjoint(each.origins)]
-            if rivals and name not in state.same_tables:
+        if origins.isdisjoint(others.dropped):  # a table that a member has dropped is not joined with its successor
+            origins = _with_linked(origins, others.existing)
+            rivals = [each for each in others.existing if origins.isdisjoint(each.origins)]
+            if rivals and name not in state.same_tables:  # created separately, and the user has not been asked
                 if self._is_numbered(name) or not self._has_definition(name, rivals):
                     return False
                 workspace.notice(RUNTIME_TABLE, table, "two devices created this table; it has the rows of both")
             origins.update(*(each.origins for each in rivals))
         objects = sorted({*own.objects, *(each.name for each in self._objects[name])})
-        if not own.objects:
+        if not own.objects:  # the table is new in this file, so it need not wait for earlier drops of its name
             own = replace(own, since=state.position.count, passed=tuple(sorted(others.dropped)))
         state.runtime_tables[name] = replace(own, origins=tuple(sorted(origins))[:MAX_ORIGINS], objects=objects)
         return True
 
-    def _first_origins(self, workspace: Workspace, state: FileState, name: str, others: _Elsewhere) -> Iterable[bytes]:
+    def _first_origins(
+        self, workspace: Workspace, state: FileState, name: str, others: _MemberTables
+    ) -> Iterable[bytes]:
         """Return a new origin if the application has created the table here, or else that of the table it copies."""
-        if state.table_names is None:  # the file has just been adopted or replaced
-            is_unlike = state.existing is Existing.NEW and not self._has_definition(name, others.sources)
-            is_own = is_unlike or state.existing is Existing.MERGE
-        else:
-            is_own = name in state.runtime_tables or not (name in state.table_names or self._is_migrated(state))
-        if is_own and not self._session.options.was_empty:
+        if self._was_created_here(state, name, others) and not self._session.options.was_empty:
             return [workspace.context.env.random_bytes(ORIGIN_BYTES)]
-        return others.live[0].origins if others.live else others.dropped or [_ADOPTED]
+        if others.existing:
+            return others.existing[0].origins
+        return others.dropped or [_ADOPTED]  # if no member knows it, take the fixed origin that all its copies get
+
+    def _was_created_here(self, state: FileState, name: str, others: _MemberTables) -> bool:
+        """Return whether a table without an origin is this device's own, rather than one that other files have too."""
+        if state.table_names is None:  # just adopted: only a database that is no copy of the mesh's has its own tables
+            differs_from_mesh = state.existing is Existing.NEW and not self._has_definition(name, others.sources)
+            return differs_from_mesh or state.existing is Existing.MERGE
+        was_dropped_before = name in state.runtime_tables
+        is_new = name not in state.table_names
+        return was_dropped_before or (is_new and not self._is_migrated(state))  # a migration creates it everywhere
 
     def _is_migrated(self, state: FileState) -> bool:
         return version_of(state.version) != version_of(self._session.file_version)
@@ -188,12 +207,13 @@ class RuntimeTables:
         session, known = self._session, self._session.state.runtime_tables
         if dropped := [name for name, own in known.items() if own.objects and name not in self._objects]:
             session.update(partial(self._record_drops, dropped))
-        wanted = {name: source for name in sorted(self._elsewhere) if (source := self._source(name))}
+        wanted = {name: source for name in sorted(self._of_members) if (source := self._missing_objects(name))}
         unaccepted = [name for name in wanted if not peer_sql.matches(session.options.accepted, name)]
         self.problem = _acceptance_text(unaccepted) if unaccepted else ""
-        if renewed := [table for table in self._dropped_elsewhere() if self._elsewhere[table.app.name].sources]:
-            self._drop_renewed(db, renewed)
+        if recreated := [table for table in self._dropped_elsewhere() if self._of_members[table.app.name].sources]:
+            self._drop_recreated(db, recreated)
         if accepted := {name: source for name, source in wanted.items() if name not in unaccepted}:
+            # `_create` returns only if it fails, and is not tried again until one of these has changed.
             attempt = (accepted, session.schema_version, session.options)
             if self._refused is None or self._refused[0] != attempt:
                 self._refused = (attempt, self._create(db, accepted))
@@ -203,22 +223,24 @@ class RuntimeTables:
         """Delete the rows of the tables that the application has dropped, and tell the members."""
         for no, binding in workspace.bindings.items():
             if binding.name in names:
-                is_own_drop = binding.scan is not Scan.MATCH  # see `_drop`
+                is_own_drop = binding.scan is not Scan.MATCH  # the node sets MATCH before it drops a table itself
                 if is_own_drop and may_write(workspace.context):
                     write_captured(workspace.context, workspace.tx, _deletes(workspace, no))
                 bindings.clear_base(workspace.tx, no)
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.NONE, only=no)
         state.runtime_tables.update({name: _as_dropped(state.runtime_tables[name]) for name in names})
         self._publish(workspace, state)
-        self._elsewhere = self._read_members(workspace, state)
+        self._of_members = self._read_members(workspace, state)
 
-    def _source(self, name: str) -> Creation | None:
+    def _missing_objects(self, name: str) -> Creation | None:
         """Return a member's table with only the objects that this file has never had, or None if there are none."""
         session = self._session
         own = session.state.runtime_tables.get(name, RuntimeTable())
         is_present = fold(name) in session.present
-        for each in self._elsewhere[name].sources:
-            if set(own.origins).intersection(each.origins) if is_present else session.options.whole:
+        for each in self._of_members[name].sources:
+            # An existing table gets the new indexes of its copies. Only a file that syncs all tables gets new ones.
+            applies = not set(own.origins).isdisjoint(each.origins) if is_present else session.options.whole
+            if applies:
                 unseen = (item for item in each.objects if item.name not in own.objects)
                 if lacking := tuple(item for item in unseen if fold(item.name) not in session.present):
                     return replace(each, objects=lacking)
@@ -248,8 +270,11 @@ class RuntimeTables:
             session.update(job)
         raise FileChangedError
 
-    def _drop_renewed(self, db: sqlite3.Connection, tables: list[BoundTable]) -> None:
-        """Make way for the tables that have taken these names. The store has every row that is not deleted."""
+    def _drop_recreated(self, db: sqlite3.Connection, tables: list[BoundTable]) -> None:
+        """Drop the tables that a member has dropped and created again, so that the next round creates the new ones.
+
+        Raises QuestionError if that is not allowed or would lose an unsigned change, and otherwise FileChangedError.
+        """
 
         def job(workspace: Workspace) -> None:
             for table in tables:
@@ -282,6 +307,7 @@ class RuntimeTables:
                 workspace.notice(RUNTIME_TABLE, table, "another device has dropped this table, but it is in use here")
 
         names = self._droppable(each for each in session.run(without_conflicts) if not app_file.has_rows(db, each.app))
+        # Keep the tables that the remaining schema refers to, and in turn those that they refer to.
         while needed := {name for name in names if peer_sql.is_needed(db, name, names)}:
             names -= needed
         if names:
@@ -291,9 +317,10 @@ class RuntimeTables:
         return True
 
     def _dropped_elsewhere(self) -> list[BoundTable]:
+        """Return the file's tables of which a member has dropped its copy."""
         known = self._session.state.runtime_tables
-        shared = ((each, each.app.name) for each in self._tables() if each.app.name in self._elsewhere)
-        return [table for table, name in shared if self._elsewhere[name].dropped.intersection(known[name].origins)]
+        shared = ((each, each.app.name) for each in self._tables() if each.app.name in self._of_members)
+        return [table for table, name in shared if self._of_members[name].dropped.intersection(known[name].origins)]
 
     def _droppable(self, tables: Iterable[BoundTable]) -> set[str]:
         """Return the names of those tables that the user has allowed other devices to create and drop in this file."""
@@ -319,17 +346,17 @@ class RuntimeTables:
     def _tables(self) -> list[BoundTable]:
         return [table for table in self._session.tables if table.app.name in self._objects]
 
-    def _read_members(self, workspace: Workspace, state: FileState) -> dict[str, _Elsewhere]:
-        """Return the members' live and dropped tables by name. A drop on any device ends all copies of a table."""
-        session, found = self._session, defaultdict[str, _Elsewhere](_Elsewhere)
+    def _read_members(self, workspace: Workspace, state: FileState) -> dict[str, _MemberTables]:
+        """Return the members' existing and dropped tables by name. A drop on any device ends all copies of a table."""
+        session, found = self._session, defaultdict[str, _MemberTables](_MemberTables)
         for name, creation, is_source in self._published(workspace):
-            found[name].live += [creation] if creation.origins else []
+            found[name].existing += [creation] if creation.origins else []
             found[name].sources += [creation] if is_source else []
             found[name].dropped.update(creation.dropped, state.runtime_tables.get(name, RuntimeTable()).dropped)
         for others in found.values():
-            others.dropped = _with_linked(others.dropped, others.live)
-            others.live = [each for each in others.live if others.dropped.isdisjoint(each.origins)]
-            others.sources = [each for each in others.sources if each in others.live]
+            others.dropped = _with_linked(others.dropped, others.existing)
+            others.existing = [each for each in others.existing if others.dropped.isdisjoint(each.origins)]
+            others.sources = [each for each in others.sources if each in others.existing]
         return {name: others for name, others in found.items() if not session.options.profile.is_local(name)}
 
     def _published(self, workspace: Workspace) -> Iterator[tuple[str, Creation, bool]]:
@@ -349,7 +376,7 @@ class RuntimeTables:
                     yield file.name, file.creation, is_source
 
     def _publish(self, workspace: Workspace, state: FileState) -> None:
-        """Update this device's definitions. A new table's first one takes its part from the session."""
+        """Publish each table's origins and SQL. If it has no definition yet, `session.creations` keeps them for it."""
         context, tx = workspace.context, workspace.tx
         self._session.creations = creations = {
             name: Creation(own.origins, own.dropped, _within_limit(self._objects.get(name, ())))
@@ -402,6 +429,7 @@ def _deletes(workspace: Workspace, table_no: int) -> Iterator[tuple[int, LocalCh
         shown = [key for key, base in page if base.hidden in (Hidden.NO, Hidden.DUPLICATE)]
         for key, (state, _) in row_states.load(tx, table_no, shown).items():
             is_own = all(rank[SITE_OF_RANK] == context.site for rank in (state.upsert, *state.columns.values()) if rank)
-            if state.exists and (is_own or not (is_behind or key in queued)):
+            may_have_unseen_write = not is_own and (is_behind or key in queued)
+            if state.exists and not may_have_unseen_write:
                 yield workspace.now_ms, LocalChange(entry.schema, entry.name, key_of(key), None)
         after = page[-1][0]

@@ -38,9 +38,9 @@ class _KnownTables:
 
     def table_problem(self, old: str, new: str) -> str:
         """Return why a table cannot have been renamed so, or an empty string."""
-        if old in self.in_file:
+        if old in self.in_file:  # stated before the migration
             return "the file has both tables" if new in self.in_file else ""
-        if new and new not in self.in_file:
+        if new and new not in self.in_file:  # an empty name says that the table was dropped
             return f"the file has no table {quoted(new)} that can sync"
         return "the two tables have different keys" if new and self.keys[old] != self.keys[new] else ""
 
@@ -50,9 +50,9 @@ class _KnownTables:
         if not any(old in self.columns[name] for name in names):
             return "it names neither a synced table nor, as TABLE.COLUMN, a column outside such a table's key"
         table = next((self.in_file[name] for name in names if name in self.in_file), None)
-        if table is None or not new:
+        if table is None or not new:  # an empty name says that the column was dropped
             return ""
-        if old in table.columns:
+        if old in table.columns:  # stated before the migration
             return "the table has both columns" if new in table.names else ""
         return "" if new in table.columns else f"the table has no column {quoted(new)} outside its key"
 
@@ -70,11 +70,10 @@ def add(
     pairs = [*stated.items(), *options.renamed.items()]
     for old, new in renames.items():
         table, _, column = old.rpartition(".")
-        names = [table, *(name for pair in pairs if table in pair for name in pair)]
+        names = [table, *(name for pair in pairs if table in pair for name in pair)]  # it may be renamed too
         problem = known.table_problem(old, new) if old in known.keys else known.column_problem(names, column, new)
-        if new and any(
-            each == new and name != old and name.rpartition(".")[0] == table for name, each in stated.items()
-        ):
+        siblings = (other for other in stated if other != old and other.rpartition(".")[0] == table)
+        if new and any(stated[other] == new for other in siblings):
             problem = f"another rename to {quoted(new)} was stated"
         if problem:
             raise UsageError(f"invalid rename {quoted(f'{old}={new}')}: {problem}")

@@ -38,7 +38,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     _follow_ledgers(session, db)
     options = session.options
     names = {name for name in schema.application_tables(db) if isinstance(name, str)}
-    local = {name: _reason(options, name) for name in sorted(names.difference(options.tables))}
+    local = {name: _why_local(options, name) for name in sorted(names.difference(options.tables))}
     unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not ledgers.is_scratch(name)]
     new, unfit = schema.describe(db, unknown, options.profile)
     renames = _find_renames(session, db, catalog, new, names)
@@ -53,7 +53,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
         file = session.read_file(workspace.tx)
         after, refused = _rename(workspace, file.options, renames), dict[str, str]()
         if after.whole:
-            after, refused = _adopt(workspace, state, after, added, names)
+            after, refused = _adopt_new_tables(workspace, state, after, added, names)
         if after != file.options:
             adopted_files.save(workspace.tx, file.path, after, state)
         return refused
@@ -73,7 +73,7 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
         # Not synced, or renamed already.
         if name not in bound or name not in options.tables or name in (*options.renamed, replicated):
             continue
-        if former in options.tables or is_denied:
+        if former in options.tables or is_denied:  # the old table still syncs, or the user has stated another name
             continue
         if former in bound:
             bindings.unbind(context, tx, bound[former], unregister=False)
@@ -95,14 +95,16 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
     """
     context, files = workspace.context, adopted_files.read_all(workspace.tx)
     taken = {name for each in files if each.options.schema == "main" for name in each.options.tables}
-    added = [
-        each.name
-        for each in context.tables.registered(workspace.tx)
-        if each.no not in context.adopted and each.schema == "main" and each.name == each.text
-        if each.name not in taken and not options.profile.is_local(each.name)
-        if not ledgers.is_tool_table(each.name, options)
-        if not workspace.mesh.table(each.schema, each.name).is_from_file
-    ]
+    added = []
+    for table in context.tables.registered(workspace.tx):
+        has_plain_name = table.schema == "main" and table.name == table.text
+        is_in_a_file = table.no in context.adopted or table.name in taken
+        if not has_plain_name or is_in_a_file:
+            continue
+        is_excluded = options.profile.is_local(table.name) or ledgers.is_tool_table(table.name, options)
+        # A table from a member's file is for the application to create.
+        if not is_excluded and not workspace.mesh.table(table.schema, table.name).is_from_file:
+            added.append(table.name)
     return replace(
         options,
         tables=[*options.tables, *added],
@@ -129,7 +131,7 @@ def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
         session.update(job)
 
 
-def _reason(options: FileOptions, name: str) -> str:
+def _why_local(options: FileOptions, name: str) -> str:
     """Return why a table that does not sync stays local."""
     if options.profile.is_local(name):
         return stated_reason(options, name)
@@ -141,7 +143,7 @@ def _find_renames(
 ) -> dict[str, str]:
     """Return the new name of each synced table that has one. Equal rows count only where nothing else is known."""
     options, renames = session.options, dict[str, str]()
-    elsewhere = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
+    members_renames = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
 
     def is_copy(table: AppTable, table_no: int) -> bool:
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table_no, b"", SAMPLE_ROWS))
@@ -160,8 +162,9 @@ def _find_renames(
             return is_gone and options.stated_renames[old] == table.name
         if by_rows:
             return is_gone and is_copy(table, no)
-        return elsewhere.get(table.name) == replicated or (is_gone and is_traced(table, old, replicated))
+        return members_renames.get(table.name) == replicated or (is_gone and is_traced(table, old, replicated))
 
+    # Try every pair by the stronger evidence first, and only then by comparing rows.
     for by_rows, table, (no, binding) in product((False, True), new, session.bindings.items()):
         is_free = binding.name not in (*renames, *options.created, table.name) and table.name not in renames.values()
         if is_free and is_renamed(table, no, binding, by_rows=by_rows):
@@ -187,12 +190,13 @@ def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, st
     )
 
 
-def _adopt(
+def _adopt_new_tables(
     workspace: Workspace, state: FileState, options: FileOptions, tables: Sequence[AppTable], names: Collection[str]
 ) -> tuple[FileOptions, dict[str, str]]:
     """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local."""
     context, tx, refused = workspace.context, workspace.tx, {}
     options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
+    # A table that the user kept local has vanished. A new one may have its rows, which must not sync by accident.
     if tables and (gone := [name for name in state.local if name not in names and options.flags.is_local(name)]):
         reason = (
             f"it may be {gone[0]!r}, which was left out, under a new name; `meshnode adopt FILE --table NAME` adds it"
@@ -200,15 +204,16 @@ def _adopt(
         flags = options.flags.with_tables((table.name for table in tables), local=True)
         return replace(options, flags=flags), {table.name: reason for table in tables}
     bound = bindings.read_bindings(tx, workspace.file_no)
-    elsewhere = {
+    members_renames = {
         name: replicated
         for name, replicated in workspace.mesh.renamed(options.schema).items()
         if options.stated_renames.get(replicated, name) == name
     }
     for table in tables:
         wanted = replace(options, tables=[*options.tables, table.name])
-        if not any(each.name == table.name for each in bound.values()):
-            wanted = bindings.with_new_table(wanted, table.name, elsewhere)
+        has_synced_before = any(each.name == table.name for each in bound.values())
+        if not has_synced_before:
+            wanted = bindings.with_new_table(wanted, table.name, members_renames)
             entry = bindings.choose_entry(context, tx, wanted, table)
             if entry.no in bound:
                 refused[table.name] = f"its name still identifies the table that is now {bound[entry.no].name!r}"
@@ -218,7 +223,8 @@ def _adopt(
                 continue
             if options.table_class is not None and entry.table_class is TableClass.SHARED:
                 set_class(context, tx, entry, options.table_class)
-            if not any(each.scan is Scan.MATCH for each in bound.values()) and state.existing is Existing.COPY:
+            is_matching_others = any(each.scan is Scan.MATCH for each in bound.values())  # they need `existing`
+            if not is_matching_others and state.existing is Existing.COPY:
                 # Its rows come from the migration, so they are dated before any edit that other devices made to them.
                 state.existing, state.modified_ms = Existing.MERGE, 1
         options = wanted

@@ -120,6 +120,7 @@ class Versions:
         for before, own in self._upgrades_of(site, file):
             for other_site, other_file in self._periods:
                 for other_before, other in self._upgrades_of(other_site, other_file) if other_site != site else ():
+                    # Two upgrades overlap if each starts before the other ends.
                     if self.compare(before, other.version) is self.compare(other_before, own.version) is Order.OLDER:
                         yield own, other_site, other
 
