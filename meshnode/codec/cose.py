@@ -97,11 +97,13 @@ def split_untrusted(data: bytes, content_type: str) -> Envelope:
     rest = len(data) - payload_start - _TAIL
     if rest < 1 or not data.startswith(prefix):
         raise MalformedError(f"not a canonical COSE_Sign1 message of type {content_type}")
-    length = rest - (1 if rest < 25 else 2 if rest < 258 else 3 if rest < 65539 else 5)
+    # A head of 1, 2 or 3 bytes holds a length of up to 23, 255 or 65,535.
+    head_bytes = 1 if rest <= 1 + 23 else 2 if rest <= 2 + 255 else 3 if rest <= 3 + 65_535 else 5
+    length = rest - head_bytes
     opening = head(0x40, length)
     tail = len(data) - _TAIL
     if (
-        data[kid_end] != 0xA0
+        data[kid_end] != 0xA0  # the unprotected header must be an empty map
         or not data.startswith(opening, payload_start)
         or not data.startswith(_SIGNATURE_HEAD, tail)
         or len(opening) + length != rest

@@ -39,7 +39,7 @@ def seal(mark: bytes, pieces: Iterable[bytes], passphrase: bytes, *, salt: bytes
 class StreamDecryptor:
     """Decrypts a stream written by `seal`."""
 
-    __slots__ = ("_ahead", "_first", "_key", "_mark", "_number", "_read", "_salt")
+    __slots__ = ("_first", "_key", "_mark", "_next_chunk", "_number", "_read", "_salt")
 
     def __init__(self, mark: bytes, read: Read) -> None:
         """Read the header. Raises CodecError if the stream does not start with `mark`."""
@@ -48,23 +48,23 @@ class StreamDecryptor:
         self._salt = read(SALT_BYTES)
         self._mark, self._read, self._number = mark, read, 0
         self._key = b""
-        self._first, self._ahead = read(CHUNK_BYTES + _TAG_BYTES), read(CHUNK_BYTES + _TAG_BYTES)
+        self._first, self._next_chunk = read(CHUNK_BYTES + _TAG_BYTES), read(CHUNK_BYTES + _TAG_BYTES)
 
     def first(self, passphrase: bytes) -> bytes | None:
         """Return the first chunk, or None if the passphrase is wrong or the chunk is damaged."""
         self._key = passphrase_key(passphrase, self._salt)
         try:
-            return self._open(self._first, last=not self._ahead)
+            return self._decrypt(self._first, last=not self._next_chunk)
         except CodecError:
             return None
 
     def rest(self) -> Iterator[bytes]:
         """Yield the remaining chunks. Raises CodecError if one is damaged, missing or out of order."""
-        while self._ahead:
-            chunk, self._ahead = self._ahead, self._read(CHUNK_BYTES + _TAG_BYTES)
-            yield self._open(chunk, last=not self._ahead)
+        while self._next_chunk:
+            chunk, self._next_chunk = self._next_chunk, self._read(CHUNK_BYTES + _TAG_BYTES)
+            yield self._decrypt(chunk, last=not self._next_chunk)
 
-    def _open(self, chunk: bytes, *, last: bool) -> bytes:
+    def _decrypt(self, chunk: bytes, *, last: bool) -> bytes:
         try:
             plain: bytes = nacl.bindings.crypto_aead_chacha20poly1305_ietf_decrypt(
                 chunk, self._mark, _nonce(self._number, last=last), self._key

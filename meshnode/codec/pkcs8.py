@@ -94,9 +94,11 @@ def _cipher(passphrase: bytes, salt: bytes, iv: bytes) -> Cipher[modes.CBC]:
 
 def _parts(der: bytes) -> tuple[bytes, bytes, bytes]:
     """Extract the salt, IV and ciphertext by offset, without validating the surrounding DER."""
-    blank = _der(b"\x01" * SALT_BYTES, b"\x02" * IV_BYTES, b"\x03" * _CIPHERTEXT_BYTES)
-    at = [blank.find(bytes([mark]) * length) for mark, length in ((1, SALT_BYTES), (2, IV_BYTES))]
-    return der[at[0] :][:SALT_BYTES], der[at[1] :][:IV_BYTES], der[-_CIPHERTEXT_BYTES:]
+    # The layout is fixed, so a file with recognizable values shows the offsets.
+    salt_marker, iv_marker = b"\x01" * SALT_BYTES, b"\x02" * IV_BYTES
+    template = _der(salt_marker, iv_marker, b"\x03" * _CIPHERTEXT_BYTES)
+    salt_at, iv_at = template.find(salt_marker), template.find(iv_marker)
+    return der[salt_at : salt_at + SALT_BYTES], der[iv_at : iv_at + IV_BYTES], der[-_CIPHERTEXT_BYTES:]
 
 
 def _der(salt: bytes, iv: bytes, ciphertext: bytes) -> bytes:
@@ -115,4 +117,5 @@ def _tagged(tag: int, content: bytes) -> bytes:
 
 
 def _integer(value: int) -> bytes:
+    """Encode the content of a DER integer, with room for its sign bit."""
     return value.to_bytes(value.bit_length() // 8 + 1, "big")

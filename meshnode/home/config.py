@@ -34,7 +34,7 @@ WIFI_POLICY = (
 POLICY = ("scope", "replicate_raw_ingress", "replay_budget_days", *WIFI_POLICY)
 
 
-def _live(about: str) -> msgspec.Meta:
+def _reloadable(about: str) -> msgspec.Meta:
     """Describe a setting that a running node applies immediately."""
     return msgspec.Meta(description=about, extra={"live": True})
 
@@ -62,7 +62,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     enabled: Annotated[  # NEOTH
         bool, _at_start("connect to other devices; false keeps the node off the network, with local reads and writes")
     ] = True
-    peers: Annotated[list[str], _live('addresses to connect to without discovery, as "host:port" or an iroh id')] = []
+    peers: Annotated[
+        list[str], _reloadable('addresses to connect to without discovery, as "host:port" or an iroh id')
+    ] = []
     transports: Annotated[
         list[str], _at_start('"quic" for the LAN and `peers`; add "iroh" to sync from anywhere (needs the extra)')
     ] = msgspec.field(default_factory=lambda: [TRANSPORT_QUIC])
@@ -73,23 +75,27 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         str, _at_start("absolute path of a private file with the access token for your own iroh relays")
     ] = ""
     iroh_discovery: Annotated[bool, _at_start("publish and look up addresses on iroh's public DNS servers")] = False
-    mdns_enabled: Annotated[bool, _live("announce this node and discover peers by mDNS")] = True  # NEOTH
+    mdns_enabled: Annotated[bool, _reloadable("announce this node and discover peers by mDNS")] = True  # NEOTH
     allow_interfaces: Annotated[
-        list[str], _live("interface names or patterns to use for discovery; empty uses all physical ones")
+        list[str], _reloadable("interface names or patterns to use for discovery; empty uses all physical ones")
     ] = []
-    deny_interfaces: Annotated[list[str], _live("interfaces excluded from discovery; overrides allow_interfaces")] = []
+    deny_interfaces: Annotated[
+        list[str], _reloadable("interfaces excluded from discovery; overrides allow_interfaces")
+    ] = []
     announce_on_untrusted_wifi: Annotated[  # NEOTH
-        bool, _live("use discovery on any Wi-Fi network; false limits it to trusted_ssids")
+        bool, _reloadable("use discovery on any Wi-Fi network; false limits it to trusted_ssids")
     ] = True
-    trusted_ssids: Annotated[list[str], _live("exact names of trusted Wi-Fi networks")] = []  # NEOTH
+    trusted_ssids: Annotated[list[str], _reloadable("exact names of trusted Wi-Fi networks")] = []  # NEOTH
     announce_on_unknown_networks: Annotated[
-        bool, _live("when limited to trusted Wi-Fi, also use networks whose name cannot be read")
+        bool, _reloadable("when limited to trusted Wi-Fi, also use networks whose name cannot be read")
     ] = False
-    announce_on_wired_networks: Annotated[bool, _live("when limited to trusted Wi-Fi, also use wired networks")] = True
+    announce_on_wired_networks: Annotated[
+        bool, _reloadable("when limited to trusted Wi-Fi, also use wired networks")
+    ] = True
     max_links: Annotated[
         int,
         msgspec.Meta(ge=1, le=LIVE_CONNECTIONS),
-        _live("maximum peer connections; 2 or more keeps mutually reachable members in one mesh"),
+        _reloadable("maximum peer connections; 2 or more keeps mutually reachable members in one mesh"),
     ] = LIVE_CONNECTIONS
     metrics_port: Annotated[
         int, msgspec.Meta(ge=0, le=PORT_MAX), _at_start("loopback TCP port for Prometheus metrics; 0 disables it")
@@ -100,25 +106,25 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         _at_start("loopback TCP port of the dashboard; 0 reuses the last port or picks a free one"),
     ] = 0
     scope: Annotated[
-        list[str], _live('tables to replicate, as "schema.table" patterns; empty means all')
+        list[str], _reloadable('tables to replicate, as "schema.table" patterns; empty means all')
     ] = []  # profile §8
-    auto_create_tables: Annotated[bool, _live("create the tables and columns that other devices define")] = True
-    replicate_raw_ingress: Annotated[bool, _live("replicate tables of class raw")] = False  # NEOTH
+    auto_create_tables: Annotated[bool, _reloadable("create the tables and columns that other devices define")] = True
+    replicate_raw_ingress: Annotated[bool, _reloadable("replicate tables of class raw")] = False  # NEOTH
     replay_budget_days: Annotated[
-        int, _live("maximum age in days of raw-table events to replicate, 1 to 90; 0 means no limit")
+        int, _reloadable("maximum age in days of raw-table events to replicate, 1 to 90; 0 means no limit")
     ] = 0
     blob_quota_mib: Annotated[
         int,
         msgspec.Meta(ge=0, le=QUOTA_MIB_MAX),
-        _live("most disk space for large values and attachments, in MiB; 0 means no limit"),
+        _reloadable("most disk space for large values and attachments, in MiB; 0 means no limit"),
     ] = 0
     attachments_on_demand: Annotated[
-        list[str], _live('tables whose attachments are downloaded only when read, as "schema.table" patterns')
+        list[str], _reloadable('tables whose attachments are downloaded only when read, as "schema.table" patterns')
     ] = []
     history_days: Annotated[
         int,
         msgspec.Meta(ge=0, le=HISTORY_DAYS),
-        _live("days for which overwritten and deleted values are kept; 0 keeps them for ever"),
+        _reloadable("days for which overwritten and deleted values are kept; 0 keeps them for ever"),
     ] = 0
     fetch_history: Annotated[
         bool, _at_start("when far behind, fetch the history after the current rows; false fetches only the rows")
@@ -139,13 +145,13 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 def _settings() -> Iterator[Setting]:
-    default = Config()
+    """Describe each field of `Config`, which is annotated with an optional range and then a description."""
+    defaults = Config()
     for name, hint in get_type_hints(Config, include_extras=True).items():
-        kind, *metas = get_args(hint)
-        about = metas[-1]
-        low, high = getattr(metas[0], "ge", None), getattr(metas[0], "le", None)
-        takes = _KINDS.get(kind, _LIST) if low is None else f"a number from {low} to {high}"
-        yield Setting(name, getattr(default, name), about.extra["live"], about.description, takes)
+        kind, *annotations = get_args(hint)
+        bounds, about = annotations[0], annotations[-1]
+        takes = _KINDS.get(kind, _LIST) if bounds.ge is None else f"a number from {bounds.ge} to {bounds.le}"
+        yield Setting(name, getattr(defaults, name), about.extra["live"], about.description, takes)
 
 
 _KINDS = {str: "text in quotes", bool: "true or false", int: "a number"}
@@ -164,7 +170,7 @@ def no_such(name: str) -> str:
     """Return the error message for an unknown setting."""
     near = difflib.get_close_matches(name, SETTINGS, n=1)
     hint = f", did you mean {near[0]!r}?" if near else f"; the settings are {', '.join(SETTINGS)}"
-    return f"there is no setting {_shown(name)}{hint}"
+    return f"there is no setting {_short_repr(name)}{hint}"
 
 
 def setting_error(name: str, value: Any) -> str | None:
@@ -174,7 +180,7 @@ def setting_error(name: str, value: Any) -> str | None:
     try:
         config = msgspec.convert({name: value}, Config)
     except msgspec.ValidationError:
-        return f"{name} must be {SETTINGS[name].takes}, not {_shown(value)}"
+        return f"{name} must be {SETTINGS[name].takes}, not {_short_repr(value)}"
     return next(_errors(config), None)  # all other settings have valid defaults
 
 
@@ -233,7 +239,7 @@ def _errors(config: Config) -> Iterator[str]:
         if setting.endswith("_interfaces") and "" in values:
             yield f"{setting} contains an empty name; use an interface name or a pattern such as 'eth*'"
     for setting, path in (("database", config.database), ("sync_folder", config.sync_folder)):
-        if "\0" in path or not _is_text(path):
+        if "\0" in path or not _is_valid_unicode(path):
             yield f"{setting} contains a character that is not allowed in a path"
     if not 1 <= config.max_links <= LIVE_CONNECTIONS:
         yield f"max_links must be a number from 1 to {LIVE_CONNECTIONS}, not {config.max_links}"
@@ -246,11 +252,11 @@ def _errors(config: Config) -> Iterator[str]:
     for setting in ("scope", "attachments_on_demand"):
         for pattern in getattr(config, setting):
             if (fault := _pattern_error(pattern)) is not None:
-                yield f"{setting}: {_shown(pattern)} matches no table: {fault}, such as main.notes or !main.*"
+                yield f"{setting}: {_short_repr(pattern)} matches no table: {fault}, such as main.notes or !main.*"
     try:
         ipaddress.ip_address(config.listen)
     except ValueError:
-        yield f"listen must be an IP address of this device, not {_shown(config.listen)}"
+        yield f"listen must be an IP address of this device, not {_short_repr(config.listen)}"
     if config.peers:
         yield from _peer_errors(config.peers)
 
@@ -258,7 +264,7 @@ def _errors(config: Config) -> Iterator[str]:
 def _transport_errors(config: Config) -> Iterator[str]:
     names = config.transports
     if not names or len(set(names)) < len(names) or not set(names) <= set(TRANSPORTS):
-        yield f'transports must be ["quic"], ["iroh"] or ["quic", "iroh"], not {_shown(names)}'
+        yield f'transports must be ["quic"], ["iroh"] or ["quic", "iroh"], not {_short_repr(names)}'
     if len(config.iroh_relays) > IROH_RELAYS:
         yield f"iroh_relays: at most {IROH_RELAYS} relays, not {len(config.iroh_relays)}"
     if any(url != PUBLIC_RELAYS and not is_relay_url(url) for url in config.iroh_relays):
@@ -301,15 +307,15 @@ def _ssid_errors(ssids: list[str]) -> Iterator[str]:
         yield f"trusted_ssids: at most {TRUSTED_SSIDS} names, not {len(ssids)}"
     for name in ssids:
         if not 1 <= len(name.encode("utf-8", "surrogatepass")) <= SSID_BYTES:
-            yield f"trusted_ssids: a Wi-Fi network name must have 1 to {SSID_BYTES} bytes, got {_shown(name)}"
-        if not _is_text(name):
+            yield f"trusted_ssids: a Wi-Fi network name must have 1 to {SSID_BYTES} bytes, got {_short_repr(name)}"
+        if not _is_valid_unicode(name):
             yield f"trusted_ssids: {name!r} is not valid Unicode"
 
 
-def _is_text(text: str) -> bool:
+def _is_valid_unicode(text: str) -> bool:
     return not any(0xD800 <= ord(character) < 0xE000 for character in text)
 
 
-def _shown(value: Any) -> str:
+def _short_repr(value: Any) -> str:
     text = repr(value)
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}…"

@@ -80,12 +80,16 @@ def replace_settings(path: Path, text: str) -> FileChange:
 
 
 def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> FileChange:
+    """Rewrite the file, retrying if another program changes it meanwhile.
+
+    `edit` gets the current text, or None without a file, and returns the current settings and the new text.
+    """
     for _ in range(ATTEMPTS):
         original = read_text(path)
         before, text = edit(original)
         after = parse_config_text(text)
         if after.config.transports != before.transports:
-            require_extra(after.config)
+            require_extra(after.config)  # the node could not start with a transport that is not installed
         with suppress(_ConcurrentEditError):
             if text != original:
                 _write(path, original, text)

@@ -128,6 +128,7 @@ def parsed_values(words: list[str]) -> dict[str, Any]:
 
 
 def _parsed_list(text: str) -> Any:
+    """Parse a list as JSON or else as TOML. Other text is returned as it is, for validation to reject."""
     try:
         return json.loads(text)
     except (ValueError, RecursionError):

@@ -86,6 +86,7 @@ def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
 
 
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
+    """Tell from the file whether it is encrypted, and with which key. Raises DamagedError if it is no database."""
     path = home.database_path
     if home.founded and path.is_file() and not path.stat().st_size:  # SQLite would delete its WAL
         raise DamagedError(f"the database {path} is empty: {NO_DATABASE_HERE}")
@@ -121,6 +122,7 @@ def adopted_database(home: Home, file: adopted_files.AdoptedFile) -> DatabaseFil
 
 
 def _adopted_files(home: Home) -> list[adopted_files.AdoptedFile]:
+    """Return the home's adopted files. A missing, empty or encrypted database lists none."""
     path = home.database_path
     if not (path.exists() and path.stat().st_size) or is_encrypted(path):  # SQLite would delete an empty file's WAL
         return []

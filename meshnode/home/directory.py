@@ -78,9 +78,9 @@ class Home:
     @property
     def founded(self) -> bool:
         """Whether a mesh was created or joined here, even if some files have been lost since."""
-        traces = (self.incarnation_path, self.site_key_path, self.path / DATABASE)
+        node_files = (self.incarnation_path, self.site_key_path, self.path / DATABASE)
         try:
-            return not _exists(self.unfinished_path) and any(map(_exists, traces))
+            return not _exists(self.unfinished_path) and any(map(_exists, node_files))
         except OSError as error:
             raise ConfigError(
                 f"cannot access {self.path}: {error.strerror}; "
@@ -236,8 +236,8 @@ class Home:
 
     def sweep(self) -> None:
         """Remove temporary files left by a killed process, which may contain keys. The caller must hold the lock."""
-        whole = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
-        for path in (*whole, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
+        paths = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
+        for path in (*paths, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
             for temporary in leftover_temp_files(path):
                 temporary.unlink(missing_ok=True)
 

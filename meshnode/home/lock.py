@@ -49,7 +49,7 @@ class Holder(msgspec.Struct, frozen=True):
     @property
     def label(self) -> str:
         """The command or program, for a message."""
-        return self.verb if self.verb.startswith("an ") else f"`meshnode {self.verb}`"
+        return self.verb if self.verb.startswith("an ") else f"`meshnode {self.verb}`"  # as in "an embedded Node"
 
 
 class HomeLock:
@@ -129,7 +129,7 @@ def live_holder(path: Path) -> Holder | None:
         locks = _LOCKS.read_text(encoding="ascii").splitlines()
         return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
     except (OSError, UnicodeDecodeError):  # only Linux lists its locks
-        return holder if _is_alive(holder.pid) else None  # only Linux lists locks
+        return holder if _is_alive(holder.pid) else None
 
 
 def unreachable_node(path: Path) -> Holder | None:

@@ -34,6 +34,7 @@ def decode_mnemonic(text: str) -> bytes:
 
 
 def _word(number: int) -> str:
+    """Encode 16 bits as a word: four bits per consonant and two per vowel."""
     return (
         _CONSONANTS[number >> 12]
         + _VOWELS[number >> 10 & 3]
@@ -44,6 +45,7 @@ def _word(number: int) -> str:
 
 
 def _number(word: str, at: int) -> int:
+    """Decode a word into its 16 bits. `at` is its position, for error messages."""
     alphabets = (_CONSONANTS, _VOWELS, _CONSONANTS, _VOWELS, _CONSONANTS)
     if len(word) != len(alphabets):
         raise IdentityError(f"word {at} does not have {len(alphabets)} letters")

@@ -24,7 +24,7 @@ class OutputFile:
         self.size = 0
         self._force = force
         if not force and os.path.lexists(path):
-            raise _exists(path)
+            raise _exists_error(path)
         if os.path.isdir(path):
             raise UsageError(f"{path} is a folder: name a file in it")
         if os.path.exists(path) and not os.path.isfile(path):  # the file would take its place
@@ -32,14 +32,14 @@ class OutputFile:
         try:
             self._temporary = TempFile(path.parent)
         except OSError as error:
-            raise self._failed(error) from error
+            raise self._write_error(error) from error
 
     def write(self, data: bytes) -> None:
         """Append bytes."""
         try:
             self._temporary.file.write(data)
         except OSError as error:
-            raise self._failed(error) from error
+            raise self._write_error(error) from error
         self.size += len(data)
 
     def commit(self, verify: Callable[[Path], None] = lambda _temporary: None) -> None:
@@ -54,7 +54,7 @@ class OutputFile:
             self._rename()
             sync_folder(self.path.parent)
         except OSError as error:
-            raise self._failed(error) from error
+            raise self._write_error(error) from error
 
     def close(self) -> None:
         """Remove the temporary file."""
@@ -69,10 +69,10 @@ class OutputFile:
             os.link(temporary, self.path)  # unlike a rename, this never overwrites
         except OSError:  # FAT has no hard links
             if os.path.lexists(self.path):
-                raise _exists(self.path) from None
+                raise _exists_error(self.path) from None
             replace_file(temporary, self.path)
 
-    def _failed(self, error: OSError) -> UsageError:
+    def _write_error(self, error: OSError) -> UsageError:
         return UsageError(f"cannot write {self.path}: {reason_of(error)}")
 
 
@@ -104,5 +104,5 @@ def check_output_path(home: Home, path: Path) -> None:
         raise UsageError(f"{path} is part of an adopted database: choose another name")
 
 
-def _exists(path: Path) -> UsageError:
+def _exists_error(path: Path) -> UsageError:
     return UsageError(f"{path} already exists: choose another name, or pass --force to replace it")

@@ -31,12 +31,12 @@ class Passphrase:
     and then `ask` is called with a prompt and returns the passphrase or None.
     """
 
-    __slots__ = ("_ask", "_known", "_say")
+    __slots__ = ("_ask", "_cached", "_source")
 
     def __init__(self, say: str | Callable[[], str] | None = None, ask: Ask = nobody) -> None:
-        self._say = say
+        self._source = say
         self._ask = ask
-        self._known: bytes | None = None  # cached after first use
+        self._cached: bytes | None = None  # cached after first use
 
     def __repr__(self) -> str:
         return "Passphrase(…)"
@@ -44,49 +44,51 @@ class Passphrase:
     @property
     def may_ask(self) -> bool:
         """Whether getting the passphrase may prompt the user, which must happen on the terminal's thread."""
-        return self._known is None and (self._ask is not nobody or callable(self._say))
+        return self._cached is None and (self._ask is not nobody or callable(self._source))
 
     def said(self) -> bytes | None:
         """Return the passphrase for new keys, or None if they are to be unprotected."""
-        if self._known is None and self._say is not None:
-            self._known = normalize_passphrase(self._say if isinstance(self._say, str) else self._say())
-        return self._known
+        if self._cached is None and self._source is not None:
+            self._cached = normalize_passphrase(self._source if isinstance(self._source, str) else self._source())
+        return self._cached
 
     def forget(self) -> None:
         """Discard the passphrase, so that new keys are unprotected."""
-        self._known = self._say = None
+        self._cached = self._source = None
 
     def become(self, passphrase: bytes) -> None:
         """Use this passphrase for new keys."""
-        self._known = passphrase
+        self._cached = passphrase
 
     def open(self, path: Path, unseal: Unseal, entry: str | None) -> bytes:
         """Get the passphrase for `path` and return `unseal(passphrase)`. `entry` names its keyring entry, if any.
 
         Raises LockedError if no passphrase is available, and IdentityError if it is wrong.
         """
-        said = self.said()
-        if said is not None:
-            found = unseal(said)
-            if found is not None or self._say is not None:
-                return self._opened(path, found, said)
+        known = self.said()
+        if known is not None:
+            plaintext = unseal(known)
+            # A passphrase from the caller must be right. One that is cached from another file need not be.
+            if plaintext is not None or self._source is not None:
+                return self._accept(path, plaintext, known)
         stored, problem = _from_keyring(entry) if entry is not None else (None, "")
-        found = None if stored is None else unseal(stored)
-        if stored is not None and found is not None:
-            return self._opened(path, found, stored)
+        plaintext = None if stored is None else unseal(stored)
+        if stored is not None and plaintext is not None:
+            return self._accept(path, plaintext, stored)
         answer = self._ask(f"Passphrase of {path}: ")
         if answer is None:
             raise passphrase_required_error(
                 path, problem, "--passphrase-fd", " (in Python, `Home(folder, passphrase=…)`)"
             )
         passphrase = normalize_passphrase(answer)
-        return self._opened(path, unseal(passphrase), passphrase)
+        return self._accept(path, unseal(passphrase), passphrase)
 
-    def _opened(self, path: Path, found: bytes | None, passphrase: bytes) -> bytes:
-        if found is None:
+    def _accept(self, path: Path, plaintext: bytes | None, passphrase: bytes) -> bytes:
+        """Cache a passphrase that worked and return the plaintext. Raises IdentityError if decryption gave None."""
+        if plaintext is None:
             raise IdentityError(f"wrong passphrase for {path}; try again")
-        self._known = passphrase
-        return found
+        self._cached = passphrase
+        return plaintext
 
 
 def passphrase_required_error(path: Path, problem: str, flag: str, otherwise: str = "") -> LockedError:

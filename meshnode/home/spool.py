@@ -71,7 +71,7 @@ def read_spool(spool: BinaryIO, key: bytes) -> BinaryIO:
 
 
 def _cipher_at(key: bytes, position: int) -> CipherContext:
-    """Counter mode can start at any position, and decrypts as it encrypts."""
+    """Return an AES-CTR cipher that starts at this byte of the file. It both encrypts and decrypts."""
     if len(key) != _KEY_BYTES:
         raise UsageError(f"spool_key must have {_KEY_BYTES} bytes")
     block, offset = divmod(position, _BLOCK_BYTES)

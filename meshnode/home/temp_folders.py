@@ -31,6 +31,7 @@ def scratch_folder(parent: Path) -> Iterator[Path]:
 
 
 def _remove_abandoned(parent: Path) -> None:
+    """Delete the folders whose creator has died: their lock file names a holder, but the lock is free."""
     for folder in parent.glob(f"{_PREFIX}*"):
         with suppress(OSError, ConfigError):
             # The parent may be shared with other users, whose folders and links must not be followed.

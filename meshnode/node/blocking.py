@@ -236,7 +236,7 @@ B = TypeVar("B", bound=BlockingNode)
 def start_blocking(kind: type[B], node: Node, deliver: Deliver | None) -> B:
     """Start a node on a new thread, which closes it on exit, and return its blocking interface."""
     loop = LoopThread("meshnode-node")
-    loop.last = node.close
+    loop.on_close = node.close
     try:
         loop.call(node.__aenter__)
     except BaseException:

@@ -66,5 +66,5 @@ class BlockingAttached(BlockingTables[Attached]):
 
 async def _entered(app: Attached, loop: LoopThread) -> Attached:
     """Enter the app and arrange for it to close when the loop stops."""
-    loop.last = app.close
+    loop.on_close = app.close
     return await app.__aenter__()

@@ -25,7 +25,7 @@ class BlockingLocalMesh:
     def __init__(self, *names: str, deliver: Deliver | None = None, **settings: Unpack[Settings]) -> None:
         self._cluster = Cluster(_OwnThreads(deliver), names, settings)
         self._loop = LoopThread("meshnode-testing")
-        self._loop.last = self._cluster.close
+        self._loop.on_close = self._cluster.close
 
     def __enter__(self) -> Self:
         try:

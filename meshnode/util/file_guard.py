@@ -59,7 +59,7 @@ class FileGuard:
     def has_orphaned_wal(self) -> bool:
         """Return whether the WAL was separated from its database and no other writer has started a new one."""
         displaced = self.displaced()
-        if displaced == self._wal:
+        if displaced == self._wal:  # a reader recreates it empty, and only a writer fills it
             with suppress(OSError):
                 return self._wal.stat().st_size == 0
         return displaced in (self._database, self._wal)

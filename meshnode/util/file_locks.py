@@ -57,7 +57,8 @@ class FileLocks:
 
     def lock_writer(self) -> bool:
         """Take over the lock that BEGIN IMMEDIATE just took. Return False if another writer may have got in first."""
-        previous, self._last_header = self._last_header, self._header()
+        previous, self._last_header = self._last_header, self._read_index_header()
+        # Every commit changes the header. If one has, SQLite's lock may have been lost and used by another process.
         if self._last_header != previous and _holder(self._index, _WRITER) != os.getpid():
             return False
         try:
@@ -66,7 +67,7 @@ class FileLocks:
             _fcntl(self._index, fcntl.F_OFD_SETLK, fcntl.F_RDLCK, _WRITER)
         except (BlockingIOError, PermissionError):
             return False
-        return self._header() == self._last_header
+        return self._read_index_header() == self._last_header  # no commit happened during the takeover
 
     def unlock_writer(self) -> None:
         """Let other writers in after the transaction has ended."""
@@ -77,7 +78,7 @@ class FileLocks:
         self._unlock()
         _close_idle()
 
-    def _header(self) -> bytes:
+    def _read_index_header(self) -> bytes:
         return bytes(pread(self._index, _INDEX_HEADER_BYTES, 0))
 
 
@@ -108,7 +109,7 @@ def is_locked(path: Path) -> bool:
     try:
         return _holder(descriptor, _WHOLE_FILE) is not None
     finally:
-        _idle.append(descriptor)
+        _idle.append(descriptor)  # closing it now could drop this process's locks
         _close_idle()
 
 
@@ -131,6 +132,7 @@ def _open(path: Path) -> int:
 
 
 def _take_idle() -> list[int]:
+    """Remove and return the descriptors that wait to be closed. Each pop is atomic, so this needs no mutex."""
     taken = []
     with suppress(IndexError):
         while True:
@@ -139,6 +141,7 @@ def _take_idle() -> list[int]:
 
 
 def _release(descriptors: list[int], owner_pid: int) -> None:
+    """Drop the OFD locks, and queue the descriptors to be closed once that cannot drop a POSIX lock."""
     if os.getpid() != owner_pid:
         return  # a forked child shares these locks with its parent
     for descriptor in descriptors:

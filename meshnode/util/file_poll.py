@@ -25,26 +25,27 @@ class Fingerprint(msgspec.Struct, frozen=True):
     digest: bytes
 
 
-class Settling:
+class Debouncer:
     """Reports each version of a file once, after it has stopped changing."""
 
-    __slots__ = ("_before", "_taken")
+    __slots__ = ("_previous", "_reported")
 
     def __init__(self) -> None:
-        self._taken: Fingerprint | str = "never"
-        self._before: Fingerprint | str = "never"
+        self._reported: Fingerprint | str = "never"
+        self._previous: Fingerprint | str = "never"
 
-    def look(self, stamp: Fingerprint | str) -> bool:
+    def should_report(self, stamp: Fingerprint | str) -> bool:
         """Return whether this stamp is new and matches the previous poll."""
-        settled, self._before = stamp == self._before, stamp
-        if not settled or stamp == self._taken:
+        is_stable = stamp == self._previous
+        self._previous = stamp
+        if not is_stable or stamp == self._reported:
             return False
-        self._taken = stamp
+        self._reported = stamp
         return True
 
-    def again(self) -> None:
+    def report_again(self) -> None:
         """Report the current version again on the next poll."""
-        self._taken = "never"
+        self._reported = "never"
 
 
 def stamp_of(path: Path) -> Fingerprint | str:
@@ -64,8 +65,8 @@ async def watch_file(path: Path, settled: Callable[[], Awaitable[bool]], *, look
 
     The file is read in a thread, so a hung disk does not block the event loop.
     """
-    settling = Settling()
+    debouncer = Debouncer()
     while True:
-        if settling.look(await asyncio.to_thread(stamp_of, path)) and not await settled():
-            settling.again()
+        if debouncer.should_report(await asyncio.to_thread(stamp_of, path)) and not await settled():
+            debouncer.report_again()
         await asyncio.sleep(look_s)

@@ -57,15 +57,15 @@ if sys.platform == "linux":
         except OSError:
             own = []
         if len(own) != 1:
-            yield not own  # without /proc, nothing is known
+            yield not own  # several mean another user in this process; none means that /proc cannot tell
             return
         refusal = _take_lease(own[0])
         if refusal is None:
             with _ending_after(own[0], seconds):
                 yield True
         elif isinstance(refusal, BlockingIOError) and not _is_on_network(status):
-            yield False
-        else:  # only the file's owner gets a lease
+            yield False  # the kernel refuses a lease while another program has the file open
+        else:  # leases need a local file of our own, so search the other processes instead
             others = (pid for pid in os.listdir("/proc") if pid.isdigit() and pid != os.readlink("/proc/self"))
             yield not any(list(_descriptors(pid, status)) for pid in others)
 
@@ -79,7 +79,10 @@ if sys.platform == "linux":
 
     @contextmanager
     def _ending_after(descriptor: int, seconds: float) -> Iterator[None]:
-        """Limit a lease during the block. Afterwards it ends with the descriptor, so it covers SQLite's last lock."""
+        """End the lease after `seconds`, or on `end_lease`, if the block is still running then.
+
+        Otherwise it lasts until the descriptor is closed, and so also covers the lock that SQLite takes when closing.
+        """
 
         def end() -> None:
             with suppress(OSError):  # it has ended already

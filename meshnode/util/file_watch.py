@@ -16,7 +16,7 @@ from meshnode.limits import CAPTURE_POLL_S, CAPTURE_RETRY_S
 _EVENTS: Final = 0x2 | 0x40 | 0x80 | 0x200  # IN_MODIFY, IN_MOVED_FROM, IN_MOVED_TO and IN_DELETE of <sys/inotify.h>
 _FLAGS: Final = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_CLOEXEC", 0)  # IN_NONBLOCK, IN_CLOEXEC
 _READ_BYTES: Final = 64 * 1024
-_QUIET_S: Final = 0.002  # one commit writes the WAL many times, and other files in the folder may be busy
+_DEBOUNCE_S: Final = 0.002  # one commit writes the WAL many times, and other files in the folder may be busy
 
 
 class DatabaseWatch:
@@ -35,7 +35,7 @@ class DatabaseWatch:
     def __enter__(self) -> Self:
         self._descriptor = _inotify(self._path.parent)
         if self._descriptor >= 0:
-            asyncio.get_running_loop().add_reader(self._descriptor, self._pause)
+            asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -57,19 +57,21 @@ class DatabaseWatch:
         """Return whether the WAL has content, as it does while a program that has written keeps the database open."""
         return _stamp(self._wal) is not None
 
-    def _pause(self) -> None:
+    def _debounce(self) -> None:
+        """Stop watching for a moment after an inotify event, so that a burst of writes is reported once."""
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._descriptor)
-        self._resume = loop.call_later(_QUIET_S, self._read)
+        self._resume = loop.call_later(_DEBOUNCE_S, self._report_activity)
 
-    def _read(self) -> None:
+    def _report_activity(self) -> None:
+        """Discard the queued inotify events, watch again, and call `on_activity`."""
         os.read(self._descriptor, _READ_BYTES)
-        asyncio.get_running_loop().add_reader(self._descriptor, self._pause)
+        asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
         self._on_activity()
 
 
 def database_stamp(path: Path) -> tuple[object, object]:
-    """Return what `DatabaseWatch.stamp` would."""
+    """Return a value that changes when a database or its WAL is written or replaced."""
     path = path.resolve()
     return _stamp(path), _stamp(path.with_name(path.name + "-wal"))
 

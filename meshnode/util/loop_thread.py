@@ -28,10 +28,10 @@ EXIT_S = 10.0  # how long interpreter shutdown waits for a node to close
 
 
 class LoopThread:
-    """Runs coroutines until `close`, which runs `last` before stopping. Thread-safe."""
+    """Runs coroutines until `close`, which runs `on_close` before stopping. Thread-safe."""
 
     def __init__(self, name: str) -> None:
-        self.last: Callable[[], Coroutine[Any, Any, None]] | None = None
+        self.on_close: Callable[[], Coroutine[Any, Any, None]] | None = None
         self._process = os.getpid()
         self._loop = asyncio.new_event_loop()
         self._lock = threading.Lock()
@@ -92,7 +92,7 @@ class LoopThread:
             return asyncio.run_coroutine_threadsafe(work(), self._loop)
 
     def close(self, seconds: float | None = None) -> None:
-        """Run `last`, cancel the remaining tasks, and wait up to `seconds` for the loop to end.
+        """Run `on_close`, cancel the remaining tasks, and wait up to `seconds` for the loop to end.
 
         Repeated and concurrent calls wait for the same shutdown. A call on the loop's thread does not wait.
         """
@@ -110,8 +110,8 @@ class LoopThread:
 
     async def _finish(self) -> None:
         try:
-            if self.last is not None:
-                await self.last()
+            if self.on_close is not None:
+                await self.on_close()
         finally:
             self._loop.stop()
 
@@ -119,7 +119,7 @@ class LoopThread:
         asyncio.set_event_loop(self._loop)
         try:
             self._loop.run_forever()
-            self._loop.run_until_complete(_end_all())
+            self._loop.run_until_complete(_cancel_other_tasks())
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
             self._loop.run_until_complete(self._loop.shutdown_default_executor())
         finally:
@@ -127,7 +127,7 @@ class LoopThread:
             self._ended.set()
 
 
-async def _end_all() -> None:
+async def _cancel_other_tasks() -> None:
     await cancel_and_wait(*(asyncio.all_tasks() - {asyncio.current_task()}))
 
 

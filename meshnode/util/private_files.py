@@ -89,7 +89,7 @@ def read_private(path: Path, limit: int) -> bytes:
     try:
         with open_file(path) as file:
             if os.name == "posix" and os.fstat(file.fileno()).st_mode & _OTHERS:
-                raise _readable(path)
+                raise _exposed_error(path)
             return file.read(limit)
     except FileNotFoundError as error:
         raise NotFoundError(f"{path} is missing") from error
@@ -100,7 +100,7 @@ def read_private(path: Path, limit: int) -> bytes:
 def require_private_file(path: Path) -> None:
     """Raise IdentityError if the file exists and other users can access it."""
     if os.name == "posix" and path.exists() and path.stat().st_mode & _OTHERS:
-        raise _readable(path)
+        raise _exposed_error(path)
 
 
 def require_private_folder(folder: Path) -> None:
@@ -112,7 +112,7 @@ def require_private_folder(folder: Path) -> None:
         )
 
 
-def _readable(path: Path) -> IdentityError:
+def _exposed_error(path: Path) -> IdentityError:
     return IdentityError(f"{path} can be read by others and may have been exposed: run `chmod 600 {path}`")
 
 

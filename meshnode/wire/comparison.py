@@ -137,7 +137,7 @@ Name: TypeAlias = EventName | RowName
 
 
 def name_bytes(name: Name) -> int:
-    """Estimate the encoded size of a name."""
+    """Estimate the encoded size of the entry that identifies an event or row in a frame."""
     columns = name.columns or () if isinstance(name, EventName) else ()
     return _NAME_BYTES + len(name.key) + sum(3 + len(each.encode()) for each in columns)
 
@@ -200,21 +200,20 @@ def match_tables(
     own: Sequence[TableDescriptor], theirs: Sequence[TableDescriptor]
 ) -> dict[tuple[str, str], tuple[TableDescriptor, TableDescriptor]]:
     """Pair each table in `theirs` with its descriptor in `own`, or with a blank one."""
-    by_name = {(each.schema, each.name): each for each in own}
-    blank = {(each.schema, each.name): TableDescriptor(each.schema, each.name, 0, 0) for each in theirs}
-    return {name: (by_name.get(name, blank[name]), each) for each in theirs for name in [(each.schema, each.name)]}
+    own_by_name = {(each.schema, each.name): each for each in own}
+    pairs = {}
+    for table in theirs:
+        name = table.schema, table.name
+        pairs[name] = own_by_name.get(name, TableDescriptor(*name, physical=0, logical=0)), table
+    return pairs
 
 
 def _agreed(one: TableDescriptor, other: TableDescriptor) -> AgreedTable:
     """Return what two peers can compare of a table: their common columns, above the later horizon."""
     common = set(one.columns) & set(other.columns)
-    return AgreedTable(
-        one.schema,
-        one.name,
-        max(one.horizon, other.horizon),
-        bool(one.key) and one.key == other.key,
-        tuple(sorted((each.name for each in common), key=str.encode)),
-    )
+    has_same_key = bool(one.key) and one.key == other.key  # a side without the SQL table has no key
+    columns = tuple(sorted((each.name for each in common), key=str.encode))
+    return AgreedTable(one.schema, one.name, max(one.horizon, other.horizon), rows=has_same_key, columns=columns)
 
 
 def shape_digest(shape: list[object]) -> bytes:

@@ -63,12 +63,6 @@ def _entry(kind: Callable[..., Any], *reads: FieldReader) -> FieldReader:
     return read
 
 
-def _flag(value: Any) -> bool:
-    if type(value) is not bool:
-        raise ProtocolError("not a boolean")
-    return value
-
-
 def _bytes_up_to(most: int, unit: int = 1) -> FieldReader:
     def read(value: Any) -> bytes:
         if type(value) is not bytes or len(value) > most or len(value) % unit:
@@ -125,6 +119,7 @@ def _name(value: Any) -> comparison.Name:
 
 
 def _range(value: Any) -> comparison.Range:
+    """Read a node of the range tree, and check that its prefix exists at its depth."""
     wanted: comparison.Range = _RANGE(value)
     if wanted.prefix >= range_tree.FANOUT**wanted.depth:
         raise ProtocolError("there is no such range")
@@ -173,16 +168,16 @@ def _compare(value: dict[str, Any]) -> frames.Compare:
 
 def _exchange(kind: type[Any], of: Mapping[str, FieldReader]) -> FieldReader:
     """Return a reader for a request or response, whose field `what` selects the reader for its field `of`."""
-    whole = {
+    readers = {
         what: field_decoder.struct(kind, {"id": _ID, "no": field_decoder.u64, "what": _NAME, "of": read})
         for what, read in of.items()
     }
 
     def read(value: dict[str, Any]) -> Any:
         what = value.get("what")
-        if type(what) is not str or what not in whole:
-            raise ProtocolError(f"field `what` must be one of {', '.join(whole)}")
-        return whole[what](value)
+        if type(what) is not str or what not in readers:
+            raise ProtocolError(f"field `what` must be one of {', '.join(readers)}")
+        return readers[what](value)
 
     return read
 
@@ -193,7 +188,7 @@ _COMPARE: Final = field_decoder.struct(
         "id": _ID,
         "nonce": field_decoder.byte_string(comparison.NONCE_BYTES),
         "hlc": field_decoder.hlc,
-        "thinned": _flag,
+        "thinned": field_decoder.boolean,
         "tables": _bounded_array(_TABLE, COMPARED_TABLES),
     },
 )
@@ -209,7 +204,7 @@ _CHECKSUM: Final = _entry(comparison.Checksum, _SHAPE, field_decoder.u64)
 _TABLE_CHECKSUMS: Final = _entry(
     comparison.TableChecksums,
     *(_NAME, _NAME, _CHECKSUM, _bounded_array(_CHECKSUM, COMPARED_COLUMNS), field_decoder.optional(_CHECKSUM)),
-    *(_flag, _flag, _flag),
+    *(field_decoder.boolean, field_decoder.boolean, field_decoder.boolean),
 )
 CHECKSUM_FRAMES: Final[Mapping[str, FieldReader]] = {
     "checksums-ask": field_decoder.struct(
@@ -220,7 +215,7 @@ CHECKSUM_FRAMES: Final[Mapping[str, FieldReader]] = {
         frames.ChecksumsResponse,
         {
             "id": _ID,
-            "settled": _flag,
+            "settled": field_decoder.boolean,
             "tables": field_decoder.optional(_bounded_array(_TABLE_CHECKSUMS, COMPARED_TABLES)),
         },
     ),
@@ -232,7 +227,9 @@ _REQUEST_ID: Final = field_decoder.byte_string(frames.REQUEST_ID_BYTES)
 _EVENT_RANK: Final = field_decoder.byte_string(RANK_BYTES)
 _MEMBERS: Final = _bounded_array(_SITE, FRONTIER_SITES)
 _DELETED_ROW: Final = _entry(frames.DeletedRow, _NAME, _NAME, _BYTES, _EVENT_RANK, _EVENT_RANK)
-_LAST_VALUES: Final = _entry(frames.LastValues, _bounded_array(_BYTES, BATCH_EVENTS), _flag, _flag, _MEMBERS)
+_LAST_VALUES: Final = _entry(
+    frames.LastValues, _bounded_array(_BYTES, BATCH_EVENTS), field_decoder.boolean, field_decoder.boolean, _MEMBERS
+)
 DELETED_FRAMES: Final[Mapping[str, FieldReader]] = {
     "deleted-ask": field_decoder.struct(
         frames.DeletedRequest,

@@ -74,6 +74,13 @@ def mapping(read_key: FieldReader, read_value: FieldReader, most: int = U64_MAX)
 u64: Final = unsigned()
 
 
+def boolean(value: Any) -> bool:
+    """Read true or false."""
+    if type(value) is not bool:
+        raise ProtocolError("not true or false")
+    return value
+
+
 def hlc(value: Any) -> Hlc:
     """Read `[physical, logical]`. The session checks the skew bound."""
     if type(value) is not list or len(value) != 2:

@@ -119,7 +119,7 @@ def _request(value: dict[str, Any]) -> frames.Request:
 
 
 def _covering_request(value: dict[str, Any]) -> frames.Request:
-    """Read a request that may have the key `covering` (feature `covering`)."""
+    """Read a request that may ask for only the events behind a table's current rows (feature `covering`)."""
     covering = value.pop("covering", None)
     if covering is not None and (covering is not True or value.get("what") != frames.WHAT_TABLE):
         raise ProtocolError("covering must be true, and is allowed only in a table request")
@@ -159,14 +159,9 @@ _OFFER_ACK: Final = field_decoder.struct(
 
 
 def _ack(value: dict[str, Any]) -> frames.Ack:
+    """Read an ack. That of an offer also lists the events that the peer wants (feature `offer`)."""
     ack: frames.Ack = (_OFFER_ACK if "wanted" in value else _ACK)(value)
     return ack
-
-
-def _flag(value: Any) -> bool:
-    if type(value) is not bool:
-        raise ProtocolError("not true or false")
-    return value
 
 
 def _stage(value: Any) -> frames.Stage:
@@ -179,7 +174,7 @@ _PHASE: Final = field_decoder.struct(
     frames.Phase,
     {
         "stage": _stage,
-        "omits": _flag,
+        "omits": field_decoder.boolean,
         "until": field_decoder.hlc,
         **dict.fromkeys(("done", "total"), field_decoder.unsigned(0, COUNTER_MAX)),
     },
@@ -225,7 +220,7 @@ _CONTROL: Final[Mapping[str, FieldReader]] = {
     "request": _request,
     "bye": field_decoder.struct(frames.Bye, {"code": field_decoder.u64, "reason": _LABEL}),
 }
-_CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
+_CONTROL_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_COVERING: {"request": _covering_request},
     frames.FEATURE_OFFER: {
         "ack": _ack,
@@ -248,7 +243,7 @@ _EVENTS: Final[Mapping[str, FieldReader]] = {
     ),
     "answered": field_decoder.struct(frames.Answered, {"epoch": _EPOCH, "no": _NUMBER, "id": _REQUEST_ID}),
 }
-_EVENTS_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
+_EVENTS_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_STATE: {"batch": _batch},
     frames.FEATURE_LIVE: {"live": field_decoder.struct(frames.Live, _BATCH)},
     frames.FEATURE_OFFER: {
@@ -297,7 +292,7 @@ _NEARBY: Final[Mapping[str, FieldReader]] = {
         },
     ),
 }
-_BYTES_OF: Final[Mapping[str, int]] = {"hello": HELLO_BYTES, "introduce": INTRODUCE_BYTES}
+_SIZE_LIMITS: Final[Mapping[str, int]] = {"hello": HELLO_BYTES, "introduce": INTRODUCE_BYTES}
 
 
 def _readers_for(
@@ -310,7 +305,7 @@ def _readers_for(
     return reads
 
 
-def _open(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[str, dict[str, Any]]:
+def _split_tag(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[str, dict[str, Any]]:
     """Return a frame's tag and its remaining fields."""
     try:
         cbor.check_items_untrusted(data, items)
@@ -322,8 +317,8 @@ def _open(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[st
     tag = value.pop("t", None)
     if type(tag) is not str or tag not in reads:
         raise ProtocolError(f"unexpected frame type: {tag[:32]!r}" if type(tag) is str else "a frame's t must be text")
-    if len(data) > _BYTES_OF.get(tag, len(data)):
-        raise ProtocolError(f"{tag}: {len(data)} bytes exceed the limit of {_BYTES_OF[tag]}", CloseCode.LIMIT)
+    if len(data) > _SIZE_LIMITS.get(tag, len(data)):
+        raise ProtocolError(f"{tag}: {len(data)} bytes exceed the limit of {_SIZE_LIMITS[tag]}", CloseCode.LIMIT)
     return tag, value
 
 
@@ -334,7 +329,7 @@ def _read(tag: str, value: dict[str, Any], reads: Mapping[str, FieldReader]) -> 
         raise ProtocolError(f"{tag}: {error}", error.code) from None
 
 
-def _inflated(value: dict[str, Any]) -> None:
+def _inflate_events(value: dict[str, Any]) -> None:
     """Replace `deflated` with the decompressed `events` (feature `deflate`)."""
     packed = value.pop("deflated")
     if type(packed) is not bytes or "events" in value:
@@ -349,8 +344,8 @@ def _inflated(value: dict[str, Any]) -> None:
 
 def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.ControlFrame:
     """Decode a control frame, given the negotiated features."""
-    reads = _readers_for(_CONTROL, _CONTROL_OF, features)
-    tag, value = _open(data, reads, CONTROL_FRAME_ITEMS)
+    reads = _readers_for(_CONTROL, _CONTROL_BY_FEATURE, features)
+    tag, value = _split_tag(data, reads, CONTROL_FRAME_ITEMS)
     frame: frames.ControlFrame = _read(tag, value, reads)
     return frame
 
@@ -369,23 +364,23 @@ def boot_in_untrusted(control: bytes) -> bytes | None:
 
 def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.EventFrame:
     """Decode an event stream frame, given the negotiated features."""
-    reads = _readers_for(_EVENTS, _EVENTS_OF, features)
-    tag, value = _open(data, reads, EVENT_FRAME_ITEMS)
+    reads = _readers_for(_EVENTS, _EVENTS_BY_FEATURE, features)
+    tag, value = _split_tag(data, reads, EVENT_FRAME_ITEMS)
     if tag == "batch" and frames.FEATURE_DEFLATE in features and "deflated" in value:
-        _inflated(value)
+        _inflate_events(value)
     frame: frames.EventFrame = _read(tag, value, reads)
     return frame
 
 
 def decode_pairing_untrusted(data: bytes) -> frames.PairingFrame:
     """Decode an invite pairing frame."""
-    tag, value = _open(data, _PAIRING, EVENT_FRAME_ITEMS)
+    tag, value = _split_tag(data, _PAIRING, EVENT_FRAME_ITEMS)
     frame: frames.PairingFrame = _read(tag, value, _PAIRING)
     return frame
 
 
 def decode_nearby_untrusted(data: bytes) -> frames.NearbyFrame:
     """Decode a nearby pairing frame."""
-    tag, value = _open(data, _NEARBY, EVENT_FRAME_ITEMS)
+    tag, value = _split_tag(data, _NEARBY, EVENT_FRAME_ITEMS)
     frame: frames.NearbyFrame = _read(tag, value, _NEARBY)
     return frame

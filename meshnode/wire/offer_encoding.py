@@ -17,7 +17,7 @@ from meshnode.model.site import SITE_BYTES
 from meshnode.wire import field_decoder
 from meshnode.wire.frames import OFFERED_ID_BYTES
 
-_STEP: Final = 3  # list entries per event: physical, logical, id
+_FIELDS_PER_EVENT: Final = 3  # list entries per event: physical, logical, id
 _SITE: Final = field_decoder.byte_string(SITE_BYTES)
 _SHORT_ID: Final = field_decoder.byte_string(OFFERED_ID_BYTES)
 
@@ -45,9 +45,9 @@ def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[OfferedEvent]:
     for site in sorted(events):
         physical = 0
         entries = events[site]
-        for start in range(0, len(entries), _STEP):
-            above, logical, short_id = entries[start : start + _STEP]
-            physical += above
+        for start in range(0, len(entries), _FIELDS_PER_EVENT):
+            delta_ms, logical, short_id = entries[start : start + _FIELDS_PER_EVENT]
+            physical += delta_ms
             yield OfferedEvent(site, Hlc(physical, logical), short_id)
 
 
@@ -55,17 +55,17 @@ def offered_untrusted(value: Any) -> dict[bytes, tuple[Any, ...]]:
     """Validate an offer's `events`: 1 to `OFFER_EVENTS` entries, strictly ascending per author."""
     if type(value) is not dict or not value:
         raise ProtocolError("not a map of authors to events")
-    if sum(len(entries) for entries in value.values() if type(entries) is list) > OFFER_EVENTS * _STEP:
+    if sum(len(entries) for entries in value.values() if type(entries) is list) > OFFER_EVENTS * _FIELDS_PER_EVENT:
         raise ProtocolError(f"more than {OFFER_EVENTS} events", CloseCode.LIMIT)
     return {_SITE(site): _entries(entries) for site, entries in value.items()}
 
 
 def _entries(value: Any) -> tuple[Any, ...]:
     """Validate one author's flat list of events. Each physical time is the difference from the one before."""
-    if type(value) is not list or not value or len(value) % _STEP:
+    if type(value) is not list or not value or len(value) % _FIELDS_PER_EVENT:
         raise ProtocolError("not a list of physical time, logical time and id for each event")
     physical, last = 0, None
-    for start in range(0, len(value), _STEP):
+    for start in range(0, len(value), _FIELDS_PER_EVENT):
         physical += field_decoder.u64(value[start])
         named = (physical, field_decoder.u64(value[start + 1]), _SHORT_ID(value[start + 2]))
         if physical > U64_MAX or (last is not None and named <= last):

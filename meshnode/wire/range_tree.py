@@ -28,14 +28,15 @@ class RangeTree:
     __slots__ = ("_counts", "_sums")
 
     def __init__(self, sums: Sequence[int], counts: Sequence[int]) -> None:
-        levels, numbers = [list(sums)], [array("Q", counts)]
-        while len(levels[-1]) > 1:
-            below, sizes = levels[-1], numbers[-1]
-            starts = range(0, len(below), FANOUT)
-            levels.append([_xor(below[at : at + FANOUT]) for at in starts])
-            numbers.append(array("Q", [sum(sizes[at : at + FANOUT]) for at in starts]))
-        self._sums = [b"".join(each.to_bytes(ITEM_BYTES, "big") for each in level) for level in reversed(levels)]
-        self._counts = numbers[::-1]
+        sum_levels, count_levels = [list(sums)], [array("Q", counts)]  # from the leaves up
+        while len(sum_levels[-1]) > 1:
+            child_sums, child_counts = sum_levels[-1], count_levels[-1]
+            starts = range(0, len(child_sums), FANOUT)
+            sum_levels.append([_xor(child_sums[at : at + FANOUT]) for at in starts])
+            count_levels.append(array("Q", [sum(child_counts[at : at + FANOUT]) for at in starts]))
+        # Indexed by depth, so the root comes first. The sums are packed to save memory.
+        self._sums = [b"".join(each.to_bytes(ITEM_BYTES, "big") for each in level) for level in reversed(sum_levels)]
+        self._counts = count_levels[::-1]
 
     @classmethod
     def empty(cls) -> RangeTree:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.home.config import Config
 from meshnode.home.config_toml import parse_config_text
-from meshnode.util.file_poll import Settling
+from meshnode.util.file_poll import Debouncer
 
 FILE = parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\n")
 
@@ -51,17 +51,27 @@ def test_digest_depends_on_values_not_formatting() -> None:
 
 
 def test_file_is_read_once_it_stops_changing() -> None:
-    settling = Settling()
+    debouncer = Debouncer()
     looks = ["a", "a", "a", "b", "c", "c", "c", "a", "a"]
-    assert [settling.look(each) for each in looks] == [False, True, False, False, False, True, False, False, True]
-    settling.again()
-    assert (settling.look("a"), settling.look("a")) == (True, False)
+    assert [debouncer.should_report(each) for each in looks] == [
+        False,
+        True,
+        False,
+        False,
+        False,
+        True,
+        False,
+        False,
+        True,
+    ]
+    debouncer.report_again()
+    assert (debouncer.should_report("a"), debouncer.should_report("a")) == (True, False)
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=30))
 def test_every_stable_state_is_eventually_read(looks: list[str]) -> None:
-    settling = Settling()
-    told = [each for each in looks if settling.look(each)]
+    debouncer = Debouncer()
+    told = [each for each in looks if debouncer.should_report(each)]
     assert all(one != other for one, other in pairwise(told))
     if looks[-2:-1] == looks[-1:]:
         assert told[-1:] == looks[-1:]
