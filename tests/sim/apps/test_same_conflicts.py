@@ -24,3 +24,22 @@ def test_wait_does_not_succeed_before_a_member_was_asked_for_a_deleted_row():
         assert "deleted rows" in (await a.node.wait(timeout_s=0)).reason
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_every_device_lists_a_delete_that_is_signed_after_a_later_edit():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, a, b) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync", "cut", "rebuild")
+        await mesh.execute(a, "DELETE FROM t0")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+        await act(mesh, a, "sync")
+        (conflict,) = await b.node.conflicts()
+        assert [each.id for each in await a.node.conflicts()] == [conflict.id]
+        async with mesh.deciding(b):
+            await b.node.resolve_conflict(conflict.id, prefer="b")
+        await mesh.wait()
+        assert await a.node.conflicts() == []
+        assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [("v3", "v2")]
+
+    assert play(script, schema=TEXT_KEYS).findings == []

@@ -91,10 +91,23 @@ class Contest:
         if not edited:
             return True
         self._losers.conflicts.append((None, None, Version(stored.newest(edited), without_internal(stored.values))))
+        if self._can_share_delete(edited):
+            return True
         seems_generated = self._provenance.seems_generated
         by_user = [name for name in edited if not seems_generated(name, stored.newest([name]), stored.values.get(name))]
-        # The delete loses only to a later edit by a user, and only if there is a whole row to keep.
+        # Otherwise it loses only to a later edit by a user, and only if there is a whole row to keep.
         return not by_user or written_ms(stored.newest(by_user)) <= self._at_ms or not stored.whole
+
+    def _can_share_delete(self, edited: list[str]) -> bool:
+        """Return whether to sign a delete over these edits, even later ones, so that every device lists the conflict.
+
+        Had the delete been signed in time, no file would show the row either, unless it was inserted again.
+        """
+        state = self._stored.state
+        if state.tombstone is not None and written_ms(state.tombstone) >= self._at_ms:
+            return False
+        ranks = (state.columns.get(name) for name in edited)
+        return all(rank is not None and derives_conflict_with(self._context, self._tx, rank) for rank in ranks)
 
     def _conflicts_with_delete(self, name: str) -> bool:
         """Return whether an unseen difference in a cell is an edit that the file's delete would lose."""
