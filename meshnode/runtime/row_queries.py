@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
+from difflib import get_close_matches
 from itertools import islice
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,6 +22,7 @@ from meshnode.api.views.common import (
     table_text,
 )
 from meshnode.codec import cbor
+from meshnode.model.formatting import quoted
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.store.delivery import policies
 from meshnode.store.log import notices
@@ -27,12 +30,17 @@ from meshnode.store.log.notices import StoredNotice
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import file_rows, pending_rows, queries
-from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.affinity import Affinity
+from meshnode.store.tables.definition import Column, ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.token_keys import complete_key
-from meshnode.store.tables.type_names import type_warning
 
 NOTICES_SHOWN = 50  # in a status report
+_NUMERIC: Final = frozenset(
+    ("BIT", "BOOL", "BOOLEAN", "DATE", "DATETIME", "DEC", "DECIMAL", "NUM", "NUMBER", "NUMERIC", "TIME", "TIMESTAMP")
+)
+_OTHER_LANGUAGES: Final = {"BINARY": "BLOB", "BYTEA": "BLOB", "BYTES": "BLOB", "VARBINARY": "BLOB", "LONG": "INTEGER"}
+_SUGGESTED: Final = ("TEXT", "INTEGER", "REAL", "BLOB", "NUMERIC", "BOOLEAN", "DECIMAL", "FLOAT", "DOUBLE")
 
 
 def table_views(tx: Tx) -> list[TableView]:
@@ -180,4 +188,16 @@ def notice_view(notice: StoredNotice) -> NoticeView:
         last_ms=notice.last_ms,
         sample=notice.sample,
         acknowledged=notice.acknowledged,
+    )
+
+
+def type_warning(column: Column) -> str:
+    """Return a warning if SQLite treats the column's type as numeric only because it does not know it, or else ""."""
+    word = column.declared.upper().replace("(", " ").partition(" ")[0]
+    if column.affinity is not Affinity.NUMERIC or word in _NUMERIC:
+        return ""
+    suggestion = _OTHER_LANGUAGES.get(word) or next(iter(get_close_matches(word, _SUGGESTED, n=1, cutoff=0.7)), "TEXT")
+    return (
+        f"column {quoted(column.name)} has the type {column.declared}, which SQLite treats as numeric, so the text "
+        f"'007' is stored as 7; the intended type is probably {suggestion}"
     )

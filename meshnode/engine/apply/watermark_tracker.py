@@ -85,13 +85,10 @@ class WatermarkTracker:
     def _is_complete(self, signer: Signer, target: Target) -> bool:
         """Return whether the group has no gaps: the policy accepts all of it and the stream is complete."""
         if signer.no not in target.is_complete:
-            schema, name = target.entry.schema, target.entry.name
-            accepts_all = signer.own or self._context.policy.accepts_full_history(
-                schema, name, target.entry.table_class
-            )
-            target.is_complete[signer.no] = accepts_all and self._completeness.is_complete_for(
-                signer.site, schema, name
-            )
+            entry, policy = target.entry, self._context.policy
+            accepts_all = signer.own or policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
+            is_complete = accepts_all and self._completeness.is_complete_for(signer.site, entry.schema, entry.name)
+            target.is_complete[signer.no] = is_complete
         return target.is_complete[signer.no]
 
     def reject(self, signer: Signer, target: Target, hlc: Hlc) -> None:

@@ -14,7 +14,7 @@ import msgspec
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.store.delivery import offers
-from meshnode.store.delivery.offers import OfferBuilder
+from meshnode.store.delivery.offers import FrameContent
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.deflate import deflated_events
 
@@ -35,7 +35,7 @@ class _Key(NamedTuple):
 class BatchContent(msgspec.Struct):
     """The events for one frame, with their lazily compressed form."""
 
-    offer: OfferBuilder
+    events: FrameContent
     last: int  # the end of the log when it was read
     _deflated: bytes | None = None
     _tried: bool = False
@@ -43,7 +43,8 @@ class BatchContent(msgspec.Struct):
     def deflated(self) -> bytes | None:
         """Return the result of `deflated_events`, computing it once."""
         if not self._tried:
-            self._deflated, self._tried = deflated_events(self.offer.data), True
+            self._deflated = deflated_events(self.events.data)
+            self._tried = True
         return self._deflated
 
 
@@ -67,11 +68,11 @@ class BatchCache(Cache):
             self.log_changed()
         content = self._contents.get(key)
         # A batch that reached the end of the log is outdated once the log has grown.
-        if content is not None and (content.last == last or not content.offer.exhausted):
+        if content is not None and (content.last == last or not content.events.exhausted):
             return content
-        offer = offers.events_after(tx, position, peer_no, allowed, last, most, author_no=author_no)
-        content = BatchContent(offer, last)
-        if offer.positions and not allowed.expires and not tx.log_touched:
+        events = offers.events_after(tx, position, peer_no, allowed, last, most, author_no=author_no)
+        content = BatchContent(events, last)
+        if events.positions and not allowed.expires and not tx.log_touched:
             self._keep(key, content)
         return content
 
@@ -83,6 +84,6 @@ class BatchCache(Cache):
             del self._contents[next(iter(self._contents))]
 
 
-def uncached_batch(offer: OfferBuilder) -> BatchContent:
+def uncached_batch(events: FrameContent) -> BatchContent:
     """Wrap events that are sent to one peer only."""
-    return BatchContent(offer, 0)
+    return BatchContent(events, 0)

@@ -35,7 +35,7 @@ from meshnode.limits import CATCH_UP_ADOPTED_ROWS, CATCH_UP_BACKLOG
 from meshnode.model.changeset import mark_of
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_queue
-from meshnode.store.delivery.backlog import events_open
+from meshnode.store.delivery.backlog import count_undelivered
 from meshnode.store.delivery.catch_ups import Sending
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
 from meshnode.store.log import event_counts, schema_records
@@ -164,7 +164,7 @@ class CatchUp:
         if backlog_bound <= CATCH_UP_BACKLOG:  # saves the exact count
             return False
         in_scope = self._peer_filter.scope.contains
-        backlog, _ = events_open(tx, self._stream, self._outbound, in_scope, context.env.wall_ms(), self._linked)
+        backlog, _ = count_undelivered(tx, self._stream, self._outbound, in_scope, context.env.wall_ms(), self._linked)
         if backlog <= CATCH_UP_BACKLOG:
             return False
         rows = row_states.count(tx)
@@ -197,20 +197,20 @@ class CatchUp:
                 self._update(last=self._context.next_position - 1, until=self._context.clock)
         return plan.scan.is_complete
 
-    def take_state(self, allowed: TableFilter, most: int) -> offers.OfferBuilder:
-        """Return the next events of current state, in log order. The offer is `exhausted` after the last."""
+    def take_state(self, allowed: TableFilter, most: int) -> offers.FrameContent:
+        """Return the next events of current state, in log order. The result is `exhausted` after the last."""
         plan = self._plan
         assert plan.scan is not None
         positions = plan.scan.positions
         candidates = islice(positions.after(plan.examined_to), offers.SKIP_ROWS)
-        offer, examined = offers.events_at(self._tx, candidates, allowed, most, self._goes_ahead)
-        for position in set(examined).difference(offer.positions):
+        batch, examined = offers.events_at(self._tx, candidates, allowed, most, self._goes_ahead)
+        for position in set(examined).difference(batch.positions):
             positions.discard(position)  # the stream must not skip it
         plan.left -= len(examined)
         if examined:
             plan.examined_to = max(plan.examined_to, examined[-1])
-        offer.exhausted = not plan.left
-        return offer
+        batch.exhausted = not plan.left
+        return batch
 
     def _goes_ahead(self, position: int, site_no: int, table_no: int, hlc: Hlc) -> bool:
         """Return whether the peer needs this event from this node, rather than from its author."""

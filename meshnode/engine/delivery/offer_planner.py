@@ -87,7 +87,7 @@ class OfferPlanner:
     def _skip_page(self) -> int | None:
         """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
         cache = self._cache
-        found = offers.none_after(self._tx, cache.scanned_to, self._excluded_authors)
+        found = offers.skippable_after(self._tx, cache.scanned_to, self._excluded_authors)
         if found is None or not found.whole:
             return None
         if found.rows and cache.scanned_to == self.cursor:  # no earlier event awaits an offer
@@ -103,10 +103,10 @@ class OfferPlanner:
             self._tx, cache.scanned_to, self._excluded_authors, self._allowed
         ):
             count += 1
-            peer_has_it = site_no is not None and position in cache.positions
-            if peer_has_it or site_no is None:  # None: the event is excluded or filtered out
+            peer_may_have = site_no is not None and position in cache.positions
+            if peer_may_have or site_no is None:  # None: the event is excluded or filtered out
                 if cache.scanned_to == self.cursor:  # no earlier event awaits an offer
-                    self._move_cursor(position, peer_has_it=peer_has_it)
+                    self._move_cursor(position, peer_may_have=peer_may_have)
             elif self._should_delay(position, site_no, linked):
                 cache.delayed_authors.add(site_no)
             else:
@@ -114,11 +114,11 @@ class OfferPlanner:
             cache.scanned_to = position
         return count
 
-    def _move_cursor(self, position: int, *, peer_has_it: bool) -> None:
+    def _move_cursor(self, position: int, *, peer_may_have: bool) -> None:
         """Move the cursor to a position. Raises CorruptStateError if one before it is missing without a record."""
-        offers.skip_removed(self._tx, self.cursor + 1, position - 1)
+        offers.check_removed(self._tx, self.cursor + 1, position - 1)
         self.cursor = self._cache.cursor = position
-        self.passed_known_event = self.passed_known_event or peer_has_it
+        self.passed_known_event = self.passed_known_event or peer_may_have
 
     def take(self, skip: Callable[[int], bool] | None = None) -> tuple[Sequence[int], Sequence[OfferedEvent]]:
         """Advance the cursor and return the next offer's positions and events, in matching order. May be empty.
@@ -128,9 +128,9 @@ class OfferPlanner:
         due_to = max(self._due_to, self._cache.urgent_to)
         found: list[_Found] = []
         passed_bytes = 0
-        upcoming = offers.foreign_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
+        upcoming = offers.relayed_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
         for examined, (position, event) in enumerate(upcoming, 1):
-            self._move_cursor(position, peer_has_it=event is not None)
+            self._move_cursor(position, peer_may_have=event is not None)
             if event is not None and position not in self._cache.positions and not (skip and skip(position)):
                 passed_bytes += len(event.data)
                 short_id = blake3_256(event.data)[:OFFERED_ID_BYTES]
@@ -144,12 +144,10 @@ class OfferPlanner:
             ):
                 break
         else:
-            # Nothing is left up to `due_to`, so the cursor can pass any removed positions too.
-            if (
-                next(offers.foreign_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed), None)
-                is None
-            ):
-                offers.skip_removed(self._tx, self.cursor + 1, due_to)
+            # If nothing is left up to `due_to`, the cursor can pass any removed positions too.
+            remaining = offers.relayed_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
+            if next(remaining, None) is None:
+                offers.check_removed(self._tx, self.cursor + 1, due_to)
                 self.cursor = self._cache.cursor = max(self.cursor, due_to)
         if not self.has_due_events:  # find out which authors' events are still delayed
             self._cache.rescan(self.cursor)

@@ -84,7 +84,7 @@ def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilte
 
 
 def _no_events() -> BatchContent:
-    return uncached_batch(offers.OfferBuilder.after(0))
+    return uncached_batch(offers.FrameContent.after(0))
 
 
 class FrameStager:
@@ -334,7 +334,7 @@ class FrameStager:
             content = self._context.cache(BatchCache).events_after(*query, self._only_author)
         else:
             content = uncached_batch(offers.events_after(*query, author_no=self._only_author, skip=skip))
-        batch = content.offer
+        batch = content.events
         self.cursor = batch.scanned_to
         if batch.positions:
             self._stage_events(outbound_stream.EVENTS, content)
@@ -387,13 +387,13 @@ class FrameStager:
 
     # --- Frames.
 
-    def _stage_records(self, kind: int, batch: offers.OfferBuilder) -> None:
+    def _stage_records(self, kind: int, batch: offers.FrameContent) -> None:
         frame = Records(epoch=self._epoch, no=self._no + 1, records=batch.data)
         self._store_frame(Items(kind, tuple(batch.positions)), encode_frame(frame))
 
     def _stage_events(self, kind: int, content: BatchContent) -> None:
         """Stage a frame of events, with this node's vector clock. A peer that takes offers gets only its changes."""
-        offer, items = content.offer, Items(kind, tuple(content.offer.positions))
+        items = Items(kind, tuple(content.events.positions))
         if self._vector_clock is None:
             self._vector_clock = frontier.read(self._tx)
         clock = frontier.tick(self._vector_clock, self._context.site)
@@ -403,7 +403,7 @@ class FrameStager:
                 clock, self._context.site, connected
             )
         if kind == outbound_stream.LIVE:
-            frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=offer.data))
+            frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.events.data))
         else:
             frame = encode_frame(self._batch_of(clock, content, self._catch_up.phase(items, self._read_to)))
         self._store_frame(items, frame)
@@ -420,7 +420,7 @@ class FrameStager:
     ) -> BatchFrame | DeflatedBatch:
         deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
         if deflated is None:
-            return BatchFrame(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data, phase=phase)
+            return BatchFrame(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.events.data, phase=phase)
         return DeflatedBatch(epoch=self._epoch, no=self._no + 1, clock=clock, deflated=deflated, phase=phase)
 
     def _store_frame(self, items: Items, cbor: bytes) -> None:

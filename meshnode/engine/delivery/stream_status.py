@@ -16,7 +16,7 @@ from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS
 from meshnode.store.delivery import backfills, inbound, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
-from meshnode.store.delivery.backlog import events_open, oldest_after, own_number, records_after
+from meshnode.store.delivery.backlog import count_undelivered, find_stream, oldest_after, own_number, records_after
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -58,8 +58,7 @@ def sync_state(
     tx: Tx, peer: bytes, path: str, offered: PeerFilter, now_ms: int, linked: Collection[bytes] = ()
 ) -> SyncState:
     """Read the state of both streams. `offered` and `linked` are the peer's last known filter and connections."""
-    row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
-    stream = Stream(peer, row[0] if row else -1, path)
+    stream = find_stream(tx, peer, path)
     state = SyncState()
     staged = _read_outbound(tx, stream, state)
     state.inbound = _read_or_note(state, lambda: inbound.read_checked(tx, stream))
@@ -70,7 +69,7 @@ def sync_state(
     allowed = TableFilter.read(tx, offered, now_ms)
     if state.outbound is not None or not state.faults:  # the cursors are readable, or nothing was sent yet
         at = state.outbound or Outbound(b"")
-        counts = events_open(tx, stream, at, offered.scope.contains, now_ms, linked)
+        counts = count_undelivered(tx, stream, at, offered.scope.contains, now_ms, linked)
         state.events_behind, state.unconfirmed = counts
         state.records_behind = records_after(tx, stream, at.record_cursor, offered.scope.contains)
         state.oldest_ms = oldest_after(tx, stream, at, allowed)
@@ -83,8 +82,7 @@ def oldest_unacknowledged_ms(tx: Tx, peer: bytes, path: str, offered: PeerFilter
 
     Returns None if there is no such event or the stream is unreadable.
     """
-    row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
-    stream = Stream(peer, row[0] if row else -1, path)
+    stream = find_stream(tx, peer, path)
     try:
         at = outbound_stream.read_outbound(tx, stream) or Outbound(b"")
     except CorruptStateError:
@@ -120,7 +118,7 @@ def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[Staged
     own_no = own_number(tx) if at.offers else None
     offers.events_after(tx, at.cursors.own, stream.no, allowed, last, author_no=own_no)
     if own_no is not None:
-        others = offers.foreign_after(tx, at.cursors.others, last, (own_no, stream.no), allowed)
+        others = offers.relayed_after(tx, at.cursors.others, last, (own_no, stream.no), allowed)
         next((event for _, event in others if event is not None), None)
 
 

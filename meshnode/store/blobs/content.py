@@ -117,10 +117,13 @@ def put_chunk(tx: Tx, stored: StoredBlob, number: int, data: bytes) -> bool:
     """Store a chunk, unless it is there. Return False, and store nothing, if it does not have the expected digest."""
     sql = "SELECT rowid, typeof(data) = 'blob' FROM meshnode_blob_chunks WHERE blob_no = ? AND no = ? AND digest = ?"
     found = tx.execute(sql, (stored.no, number, blake3_256(data))).fetchone()
-    if found is not None and not found[1]:
-        tx.execute("UPDATE meshnode_blob_chunks SET data = ? WHERE rowid = ?", (data, found[0]))
+    if found is None:
+        return False
+    rowid, is_stored = found
+    if not is_stored:
+        tx.execute("UPDATE meshnode_blob_chunks SET data = ? WHERE rowid = ?", (data, rowid))
         set_missing(tx, stored.no, stored.missing - 1)
-    return found is not None
+    return True
 
 
 def read_chunk(tx: Tx, stored: StoredBlob, number: int) -> bytes | None:
@@ -142,11 +145,12 @@ def read(tx: Tx, blob: Blob) -> bytes | None:
 def damaged_chunks(tx: Tx, stored: StoredBlob) -> list[int]:
     """Read a whole blob, and return the chunks that count as stored but cannot be verified."""
     absent = set(missing_chunks(tx, stored))
-    present = [number for number in range(stored.blob.chunks) if number not in absent]
-    if digests(tx, stored) is not None:
-        present = [number for number in present if read_chunk(tx, stored, number) is None]
-    # Absent chunks are damage only if the stored count of missing ones disagrees.
-    return sorted({*present, *(absent if len(absent) != stored.missing else ())})
+    damaged = [number for number in range(stored.blob.chunks) if number not in absent]
+    if digests(tx, stored) is not None:  # without valid digests, no chunk can be trusted
+        damaged = [number for number in damaged if read_chunk(tx, stored, number) is None]
+    if len(absent) != stored.missing:  # some of the absent chunks count as stored
+        damaged += absent
+    return sorted(damaged)
 
 
 def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
@@ -161,7 +165,8 @@ def drop_chunks(tx: Tx, stored: StoredBlob, numbers: Sequence[int]) -> None:
 def set_missing(tx: Tx, number: int, chunks: int) -> None:
     """Record how many of a blob's chunks are missing."""
     tx.execute("UPDATE meshnode_blobs SET missing = ?, problem = '' WHERE no = ?", (chunks, number))
-    tx.blobs_touched |= not chunks
+    if not chunks:  # complete, so it can be served, and rows that wait for it can be merged
+        tx.blobs_touched = True
 
 
 def request(tx: Tx, blob: Blob) -> None:
@@ -171,7 +176,7 @@ def request(tx: Tx, blob: Blob) -> None:
 
 
 def set_problem(tx: Tx, blobs: Iterable[Blob], problem: Problem) -> bool:
-    """Record why missing blobs are not arriving. Return whether that is news for any of them."""
+    """Record why missing blobs are not arriving. Return whether that changed for any of them."""
     sql = "UPDATE meshnode_blobs SET problem = ? WHERE hash = ? AND size = ? AND missing AND problem <> ?"
     return bool(tx.executemany(sql, [(problem.value, *blob, problem.value) for blob in blobs]).rowcount > 0)
 
@@ -182,6 +187,6 @@ def any_problem(tx: Tx) -> bool:
 
 
 def known(tx: Tx) -> list[StoredBlob]:
-    """Return every blob that has an address."""
+    """Return every blob, except unfinished uploads, which have no hash yet."""
     rows = tx.execute("SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE hash NOT NULL")
     return [StoredBlob(no, Blob(hash_, size), missing, Problem(problem)) for no, hash_, size, missing, problem in rows]

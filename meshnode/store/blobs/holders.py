@@ -46,13 +46,13 @@ def clear_peer(tx: Tx, site_no: int) -> None:
 def supported_since(tx: Tx, site_no: int) -> int | None:
     """Return the time on a peer's clock after which its writes come from a release with blobs.
 
-    Return 0 if its last hello lacked the feature, and None if it has not been heard from.
+    Return 0 if its last hello lacked the feature, and None if it has sent no hello.
     """
     found = meta.read(tx, _SUPPORT.format(site_no))
     return found if type(found) is int else None
 
 
 def set_supported(tx: Tx, site_no: int, clock_ms: int, *, supported: bool) -> None:
-    """Record whether a peer can receive blobs. It has no event after `clock_ms` yet."""
+    """Record whether a peer's release supports blobs, and since when. `clock_ms` is the peer's current clock."""
     since = supported_since(tx, site_no) or min(max(clock_ms, 1), COUNTER_MAX)
     meta.write(tx, _SUPPORT.format(site_no), since if supported else 0)

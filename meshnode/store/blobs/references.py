@@ -29,7 +29,7 @@ def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> Non
             (position, number, isinstance(each, Attachment), table_no, event.key_bytes),
         )
         tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE no = ?", (number,))
-        holders.clear(tx, number)  # they may have collected it since
+        holders.clear(tx, number)  # peers that once had the blob may have deleted it; only the author surely has it
         holders.add(tx, site_no, [number])
     tx.blobs_touched = True
 

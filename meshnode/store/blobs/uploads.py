@@ -18,7 +18,7 @@ def begin(tx: Tx, now_ms: int) -> int:
 
 def append(tx: Tx, number: int, chunk_no: int, data: bytes, now_ms: int) -> bytes:
     """Store the next chunk, and return its digest."""
-    _keep(tx, number, len(data), now_ms)
+    _extend(tx, number, len(data), now_ms)
     digest = blake3_256(data)
     tx.execute("INSERT INTO meshnode_blob_chunks VALUES (?, ?, ?, ?)", (number, chunk_no, digest, data))
     return digest
@@ -26,7 +26,7 @@ def append(tx: Tx, number: int, chunk_no: int, data: bytes, now_ms: int) -> byte
 
 def finish(tx: Tx, number: int, blob: Blob, now_ms: int) -> None:
     """Give the chunks their address. They replace any earlier copy, which may be incomplete or damaged."""
-    _keep(tx, number, 0, now_ms)
+    _extend(tx, number, 0, now_ms)
     if (earlier := content.find(tx, blob)) is not None:
         tx.execute("UPDATE meshnode_blobs SET hash = NULL, missing = 0, kept_until_ms = 0 WHERE no = ?", (earlier.no,))
         for table in ("meshnode_blob_refs", "meshnode_blob_holders", "meshnode_waiting"):
@@ -36,11 +36,12 @@ def finish(tx: Tx, number: int, blob: Blob, now_ms: int) -> None:
 
 
 def abandon(tx: Tx, number: int | None = None) -> None:
-    """Turn an unfinished blob into garbage, or all of them."""
+    """Let garbage collection remove one unfinished upload, or all of them if `number` is None."""
     tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE hash IS NULL AND no = coalesce(?, no)", (number,))
 
 
-def _keep(tx: Tx, number: int, added: int, now_ms: int) -> None:
+def _extend(tx: Tx, number: int, added: int, now_ms: int) -> None:
+    """Add to an upload's size and postpone its expiry. Raises BusyError if it has been abandoned."""
     sql = "UPDATE meshnode_blobs SET size = size + ?, kept_until_ms = ? WHERE no = ? AND hash IS NULL AND kept_until_ms"
     if not tx.execute(sql, (added, now_ms + UNUSED_ATTACHMENT_MS, number)).rowcount:
         raise BusyError("the attachment was discarded while it was being added: add it again")

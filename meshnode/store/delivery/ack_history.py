@@ -1,4 +1,8 @@
-"""Store the ranges of this node's events that each peer has acknowledged (see `model/ack_ranges.py`)."""
+"""Store the ranges of this node's events that each peer has acknowledged (see `model/ack_ranges.py`).
+
+A range of log positions has the peer's clock at the time of its ack, or None if the peer only may have the events.
+Conflict detection uses that clock to tell whether the peer had seen an event when it wrote.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ def add(tx: Tx, stream: Stream, ranges: Iterable[AckRange], frames: tuple[int, i
     """Store the ranges from the acks of `frames` (first and last number). A duplicate keeps the earlier ack."""
     tx.executemany("INSERT OR IGNORE INTO meshnode_taken VALUES (?, ?, ?, ?, ?, ?, ?)", _rows(stream, ranges))
     first, last = frames
-    if (first - 1) // _PRUNE_INTERVAL != last // _PRUNE_INTERVAL:
+    if (first - 1) // _PRUNE_INTERVAL != last // _PRUNE_INTERVAL:  # a multiple of the interval is among these frames
         _prune(tx, stream)
 
 
@@ -47,6 +51,7 @@ def start_epoch(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
         holders.clear_peer(tx, stream.no)
     before = _of_stream(tx, stream)
     kept = [] if forget else [each for each in before if each.kind != SENT]
+    # One range of kind SENT covers all that is not kept.
     end = max([sent_to, *(each.last for each in before if each not in kept)])
     _replace(tx, stream, [*kept, AckRange(0, end, None, SENT)])
 

@@ -78,16 +78,16 @@ def backlog(
 
     Raises CorruptStateError if the peer's delivery state is unreadable.
     """
-    stream = _stream(reads, peer, path)
+    stream = find_stream(reads, peer, path)
     outbound = read_outbound(reads, stream)
     staged = read_staged(reads, stream, outbound) if outbound else []
     inbound = read_inbound(reads, stream)
     resent = {
         kind: sum(len(each.items.positions) for each in staged if each.items.kind == kind) for kind in _RESENT_KINDS
     }
-    at = _acknowledged(reads, stream, outbound or Outbound(b""))
-    behind, waiting = events_open(reads, stream, at, allows, now_ms, linked)
-    queued_events, queued_records = (_count(reads, stream, "meshnode_reoffers", "kind = ?", kind) for kind in _KINDS)
+    at = _with_bundle_acks(reads, stream, outbound or Outbound(b""))
+    behind, waiting = count_undelivered(reads, stream, at, allows, now_ms, linked)
+    queued_events, queued_records = (_count(reads, stream, "meshnode_reoffers", f"kind = {kind}") for kind in _KINDS)
     return Backlog(
         epoch=outbound.epoch if outbound else None,
         cursor=outbound.cursor if outbound else 0,
@@ -99,8 +99,8 @@ def backlog(
         staged=len(staged),
         attempts=staged[0].attempts if staged else 0,
         reoffers=queued_events + queued_records,
-        unanswered=_count(reads, stream, "meshnode_answers", "?", 1),
-        backfills=_count(reads, stream, "meshnode_backfills", "?", 1),
+        unanswered=_count(reads, stream, "meshnode_answers"),
+        backfills=_count(reads, stream, "meshnode_backfills"),
         requests=int(
             reads.execute("SELECT count(*) FROM meshnode_requests WHERE site_no = ?", (stream.no,)).fetchone()[0]
         ),
@@ -111,8 +111,8 @@ def backlog(
 
 def acknowledged(reads: Queryable, peer: bytes) -> tuple[Stream, Outbound]:
     """Return the stream to a peer, and the furthest cursors that it has acknowledged on any path."""
-    stream = _stream(reads, peer, PATH)
-    return stream, _acknowledged(reads, stream, read_outbound(reads, stream) or Outbound(b""))
+    stream = find_stream(reads, peer, PATH)
+    return stream, _with_bundle_acks(reads, stream, read_outbound(reads, stream) or Outbound(b""))
 
 
 def count_unacknowledged(
@@ -120,21 +120,23 @@ def count_unacknowledged(
 ) -> int:
     """Count the events and records, after a cursor for each, that a peer should get and has not acknowledged."""
     stream, at = acknowledged(reads, peer)
-    at = _advanced(at, *after)
-    return sum(events_open(reads, stream, at, allows, now_ms)) + records_after(reads, stream, at.record_cursor, allows)
+    at = _raise_cursors(at, *after)
+    due, deferred = count_undelivered(reads, stream, at, allows, now_ms)
+    return due + deferred + records_after(reads, stream, at.record_cursor, allows)
 
 
-def _stream(reads: Queryable, peer: bytes, path: str) -> Stream:
+def find_stream(reads: Queryable, peer: bytes, path: str) -> Stream:
+    """Identify the stream to a peer without writing. That of an unknown peer matches no stored row."""
     row = reads.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
     return Stream(peer, row[0] if row else _NO_SITE, path)
 
 
-def groups_ahead(reads: Queryable, told: Mapping[GroupName, Hlc], allows: Allows) -> int:
-    """Count the groups in which this node lacks events, according to `told`, the watermarks that a peer reported."""
+def groups_ahead(reads: Queryable, reported: Mapping[GroupName, Hlc], allows: Allows) -> int:
+    """Count the groups in which this node lacks events, according to the watermarks that a peer `reported`."""
     return sum(
         1
-        for (site, schema, table), hlc in told.items()
-        if allows(schema, table) and not _reached(reads, site, schema, table, hlc)
+        for (site, schema, table), hlc in reported.items()
+        if allows(schema, table) and not _has_reached(reads, site, schema, table, hlc)
     )
 
 
@@ -158,13 +160,13 @@ _RESENT_KINDS = (EVENTS_RESENT, RECORDS_RESENT)
 _NO_SITE: Final = -1  # matches no site number
 
 
-def _acknowledged(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
+def _with_bundle_acks(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
     """Return the furthest cursors that the peer has acknowledged, by connection or by bundle."""
     bundle = read_outbound(reads, replace(stream, path=BUNDLE_PATH))
-    return at if bundle is None else _advanced(at, bundle.cursor, bundle.record_cursor)
+    return at if bundle is None else _raise_cursors(at, bundle.cursor, bundle.record_cursor)
 
 
-def _advanced(at: Outbound, cursor: int, record_cursor: int) -> Outbound:
+def _raise_cursors(at: Outbound, cursor: int, record_cursor: int) -> Outbound:
     return replace(
         at,
         cursor=max(at.cursor, cursor),
@@ -173,18 +175,22 @@ def _advanced(at: Outbound, cursor: int, record_cursor: int) -> Outbound:
     )
 
 
-def events_open(
+def count_undelivered(
     reads: Queryable, stream: Stream, at: Outbound, allows: Allows, now_ms: int, linked: Collection[bytes] = ()
 ) -> tuple[int, int]:
-    """Count the events due to the peer, and the events of other sites whose offer is deferred."""
+    """Count the events beyond the cursors of `at` that the peer should get.
+
+    Returns those that are due, and those whose offer is deferred because their authors are among `linked`, the sites
+    connected to the peer. Of a raw table, only events within the replay budget count.
+    """
     policy = policies.read(reads)
     own_no = own_number(reads) or _NO_SITE
     oldest_raw = policy.oldest_ms(TableClass.RAW, now_ms) if policy.replicate_raw_ingress else 0
     behind = waiting = 0
     # Own and relayed events have separate cursors.
     for after, of_own in ((at.cursors.own, True), (at.cursors.others, False)):
-        for part in event_counts.parts_after(reads, after, own_no, of_author=of_own):
-            named = _names(reads, part)
+        for group in event_counts.parts_after(reads, after, own_no, of_author=of_own):
+            named = _describe_group(reads, group)
             if named is None:
                 continue
             schema, table, text, author = named
@@ -192,7 +198,7 @@ def events_open(
             if author == stream.peer or not policy.days(table_class) or not allows(schema, table):
                 continue
             bounded = table_class is TableClass.RAW and oldest_raw > 0
-            count = _recent(reads, part, after, oldest_raw) if bounded else part.events
+            count = _count_recent(reads, group, after, oldest_raw) if bounded else group.events
             if at.offers and author in linked:
                 waiting += count
             else:
@@ -200,23 +206,23 @@ def events_open(
     return behind, waiting
 
 
-def _names(reads: Queryable, part: event_counts.GroupCount) -> tuple[str, str, str, bytes] | None:
+def _describe_group(reads: Queryable, group: event_counts.GroupCount) -> tuple[str, str, str, bytes] | None:
     """Return the schema, table, table class and author of a group of counted events."""
     found = reads.execute(
         "SELECT t.schema, t.name, t.class, s.site FROM meshnode_tables AS t, meshnode_sites AS s"
         " WHERE t.no = ? AND s.no = ?",
-        (part.table_no, part.site_no),
+        (group.table_no, group.site_no),
     )
     named: tuple[str, str, str, bytes] | None = found.fetchone()
     return named
 
 
-def _recent(reads: Queryable, part: event_counts.GroupCount, after: int, oldest_ms: int) -> int:
+def _count_recent(reads: Queryable, group: event_counts.GroupCount, after: int, oldest_ms: int) -> int:
     """Count a raw table's events within the replay budget. Scans all of the author's events in that period."""
     found = reads.execute(
         "SELECT count(*) FROM meshnode_log INDEXED BY meshnode_log_clock"
         " WHERE site_no = ? AND physical >= ? AND table_no = ? AND position > ? AND state <> 2",
-        (part.site_no, to_sql(oldest_ms), part.table_no, after),
+        (group.site_no, to_sql(oldest_ms), group.table_no, after),
     )
     return int(found.fetchone()[0])
 
@@ -225,12 +231,16 @@ def oldest_after(
     reads: Queryable, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]
 ) -> int | None:
     """Return the physical time of the first event due to the peer, or None if a bounded scan finds none."""
+    # An event is not due if it is the peer's own, is unresolved (state 2), or lies behind its author's cursor.
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
         (stream.no, own_number(reads), *at.cursors, min(at.cursors), _OLDEST_SCAN_ROWS),
     )
-    return next((from_sql(row[1]) for row in rows if not row[2] and allowed(row[0], row[1])), None)
+    for table_no, physical, is_skipped in rows:
+        if not is_skipped and allowed(table_no, physical):
+            return from_sql(physical)
+    return None
 
 
 def own_number(reads: Queryable) -> int | None:
@@ -250,12 +260,13 @@ def records_after(reads: Queryable, stream: Stream, cursor: int, allows: Allows)
     return count
 
 
-def _count(reads: Queryable, stream: Stream, table: str, condition: str, value: int) -> int:
+def _count(reads: Queryable, stream: Stream, table: str, condition: str = "1") -> int:
+    """Count a stream's rows in one of the delivery tables."""
     sql = f"SELECT count(*) FROM {table} WHERE site_no = ? AND path = ? AND {condition}"  # noqa: S608  # constant SQL
-    return int(reads.execute(sql, (*stream.key, value)).fetchone()[0])
+    return int(reads.execute(sql, stream.key).fetchone()[0])
 
 
-def _reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hlc) -> bool:
+def _has_reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hlc) -> bool:
     """Return whether the group's local watermark or one of its logged events has reached `hlc`.
 
     A peer's watermark is the clock of an event, so the scan ends at once if that event is in the log.

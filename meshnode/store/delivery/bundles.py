@@ -102,6 +102,7 @@ def mark_received(tx: Tx, stream: Stream, written: ExportedBundle) -> None:
     )
     for request_id in written.answers:
         resend_queue.remove_answer(tx, stream, request_id)
+    # Of the bundles before this one, keep only the latest few.
     tx.execute(
         "DELETE FROM meshnode_bundles WHERE no IN (SELECT no FROM meshnode_bundles WHERE site_no = ?"
         " AND no < (SELECT no FROM meshnode_bundles WHERE epoch = ?) ORDER BY no DESC LIMIT -1 OFFSET ?)",

@@ -40,7 +40,10 @@ def covers_backlog(tx: Tx, peer: bytes, allows: Allows, now_ms: int) -> bool:
     """Return whether our latest bundle in the folder has every event and record that the peer may lack."""
     epoch = read(tx, peer).epoch
     written = bundles.find(tx, epoch) if epoch else None
-    if written is None or min(acknowledged(tx, peer)[1].cursors) < written.start:
+    if written is None:
+        return False
+    _, confirmed = acknowledged(tx, peer)
+    if min(confirmed.cursors) < written.start:  # the peer may lack events from before the bundle
         return False
     return not count_unacknowledged(tx, peer, allows, now_ms, (written.cursor, written.record_cursor))
 

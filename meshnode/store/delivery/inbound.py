@@ -33,10 +33,11 @@ def read_inbound(tx: Queryable, stream: Stream, *, acks_from: int = 0) -> Inboun
         "SELECT no, digest, ack FROM meshnode_acks WHERE site_no = ? AND path = ? AND no >= ? ORDER BY no",
         (*stream.key, min(acks_from, next_no - 1)),
     ).fetchall()
-    acks = tuple(StoredAck(*each) for each in rows if each[2])
+    # An epoch that was joined midway has an empty placeholder for the frame before its first.
+    acks = tuple(StoredAck(no, digest, ack) for no, digest, ack in rows if ack)
     if any(type(ack.digest) is not bytes or len(ack.digest) != DIGEST_BYTES for ack in acks):
         stream.unreadable("a stored ack")
-    if next_no == 1:
+    if next_no == 1:  # no frame has arrived yet
         return InboundStream(epoch, next_no, b"", (), link)
     if not rows or rows[-1][0] != next_no - 1:
         stream.unreadable("the last stored ack")

@@ -3,6 +3,8 @@
 Each read is bounded in rows and bytes, even if the peer's filter lets nothing through, and says how far it got. An
 event that the cursor passes is not looked at again. So a damaged event, or a missing position that `removed_ranges`
 does not explain, raises CorruptStateError instead of being skipped.
+
+In the queries, state 2 is `event_log.UNRESOLVED`: the event's key does not fit its table, so it is never sent.
 """
 
 from __future__ import annotations
@@ -49,15 +51,16 @@ class RecordFilter(NamedTuple):
 
     def allows(self, row: Sequence[Any]) -> bool:
         """Return whether a row of `_RECORDS` may be sent."""
-        if row[3] is None:
-            return row[2] not in self.skip
-        return self.schema is not None and self.schema(*row[3:])
+        _, _, record_id, signer, schema, table, raw = row
+        if signer is None:  # a membership record
+            return record_id not in self.skip
+        return self.schema is not None and self.schema(signer, schema, table, raw)
 
 
 MEMBERSHIP_RECORDS: Final = RecordFilter()
 
 
-class OfferBuilder(msgspec.Struct):
+class FrameContent(msgspec.Struct):
     """The content of a frame being filled up to the batch limits. The first entry always fits."""
 
     positions: list[int]
@@ -68,8 +71,8 @@ class OfferBuilder(msgspec.Struct):
     _bytes: int = 0
 
     @classmethod
-    def after(cls, position: int, most: int = BATCH_EVENTS) -> OfferBuilder:
-        """Create an empty offer for up to `most` entries. The byte limit scales with `most`."""
+    def after(cls, position: int, most: int = BATCH_EVENTS) -> FrameContent:
+        """Start an empty frame for up to `most` entries that follow a position."""
         return cls([], [], position, most=most)
 
     def add(self, position: int, data: bytes) -> bool:
@@ -94,14 +97,14 @@ def events_after(
     *,
     author_no: int | None = None,
     skip: Callable[[int], bool] | None = None,
-) -> OfferBuilder:
+) -> FrameContent:
     """Return the next events for the peer, skipping its own, unresolved and filtered-out events.
 
     `author_no` restricts the result to one author, and `skip` excludes positions. `last` is the highest assigned log
     position. Raises CorruptStateError if a position is missing and was not recorded as removed.
     """
-    offer = OfferBuilder.after(position, most)
-    # State 2 is `event_log.UNRESOLVED`. A skipped row is still read, without its event, so that gaps are noticed.
+    content = FrameContent.after(position, most)
+    # A skipped row is still read, without its event, so that gaps are noticed.
     skipped = "site_no = ?" if author_no is None else "site_no <> ?"
     rows = tx.execute(
         "SELECT position, table_no, physical, id_prefix,"  # noqa: S608  # constant SQL
@@ -113,24 +116,24 @@ def events_after(
     expected = position + 1
     for row_position, table_no, physical, prefix, event in rows:
         if row_position != expected:
-            skip_removed(tx, expected, row_position - 1)
+            check_removed(tx, expected, row_position - 1)
         expected = row_position + 1
         if event is not None:
             if not allowed(table_no, physical) or (skip is not None and skip(row_position)):
                 skipped_bytes += len(event) if type(event) is bytes else 0
-            elif not offer.add(row_position, event_log.checked_bytes(row_position, event, prefix)):
-                return offer
-        offer.scanned_to = row_position
+            elif not content.add(row_position, event_log.checked_bytes(row_position, event, prefix)):
+                return content
+        content.scanned_to = row_position
         scanned += 1
         if skipped_bytes > SCAN_BYTES or (skip is not None and scanned >= SKIP_ROWS):
-            return offer
-    offer.exhausted = scanned < SCAN_ROWS
-    if offer.exhausted:
-        skip_removed(tx, expected, last)
-    return offer
+            return content
+    content.exhausted = scanned < SCAN_ROWS
+    if content.exhausted:
+        check_removed(tx, expected, last)
+    return content
 
 
-class Foreign(NamedTuple):
+class RelayedEvent(NamedTuple):
     """An event authored by neither this node nor the peer."""
 
     position: int
@@ -139,33 +142,35 @@ class Foreign(NamedTuple):
     data: bytes
 
 
-def foreign_after(
-    tx: Tx, position: int, up_to: int, but: tuple[int, int], allowed: Allowed
-) -> Iterator[tuple[int, Foreign | None]]:
+def relayed_after(
+    tx: Tx, position: int, up_to: int, excluded: tuple[int, int], allowed: Allowed
+) -> Iterator[tuple[int, RelayedEvent | None]]:
     """Yield up to SCAN_ROWS log positions after `position`, each with its event if that may be offered.
 
-    `but` holds the numbers of the two sites to skip. Events are read lazily.
+    `excluded` holds the numbers of the two sites to skip. Events are read lazily.
     """
     rows = tx.execute(
         "SELECT position, site_no, table_no, physical, logical, id_prefix,"
         " CASE WHEN site_no IN (?, ?) OR state = 2 THEN NULL ELSE event END"
         " FROM meshnode_log WHERE position > ? AND position <= ? ORDER BY position LIMIT ?",
-        (*but, position, up_to, SCAN_ROWS),
+        (*excluded, position, up_to, SCAN_ROWS),
     )
     for row_position, site_no, table_no, physical, logical, prefix, event in rows:
         if event is None or not allowed(table_no, physical):
             yield row_position, None
             continue
         data = event_log.checked_bytes(row_position, event, prefix)
-        yield row_position, Foreign(row_position, site_no, Hlc(from_sql(physical), from_sql(logical)), data)
+        yield row_position, RelayedEvent(row_position, site_no, Hlc(from_sql(physical), from_sql(logical)), data)
 
 
-def authors_after(tx: Tx, position: int, but: tuple[int, int], allowed: Allowed) -> Iterator[tuple[int, int | None]]:
-    """Scan like `foreign_after`, but yield only author numbers, without reading the events."""
+def authors_after(
+    tx: Tx, position: int, excluded: tuple[int, int], allowed: Allowed
+) -> Iterator[tuple[int, int | None]]:
+    """Scan like `relayed_after`, but yield only author numbers, without reading the events."""
     rows = tx.execute(
         "SELECT position, table_no, physical, CASE WHEN site_no IN (?, ?) OR state = 2 THEN NULL ELSE site_no END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
-        (*but, position, SCAN_ROWS),
+        (*excluded, position, SCAN_ROWS),
     )
     for row_position, table_no, physical, site_no in rows:
         yield row_position, site_no if site_no is not None and allowed(table_no, physical) else None
@@ -179,15 +184,15 @@ class SkippableRun(NamedTuple):
     whole: bool
 
 
-def none_after(tx: Tx, position: int, but: tuple[int, int]) -> SkippableRun | None:
-    """Return the next page of the log as a run to skip, or None if it has a sendable event by a site not in `but`.
+def skippable_after(tx: Tx, position: int, excluded: tuple[int, int]) -> SkippableRun | None:
+    """Return the next page of the log as a run to skip, or None if it has a sendable event by a site not `excluded`.
 
     This takes one aggregate query, whereas `authors_after` reads row by row.
     """
     rows, last, others = tx.execute(
         "SELECT count(*), max(position), total(site_no NOT IN (?, ?) AND state <> 2) FROM"
         " (SELECT position, site_no, state FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?)",
-        (*but, position, SCAN_ROWS),
+        (*excluded, position, SCAN_ROWS),
     ).fetchone()
     if others:
         return None
@@ -196,29 +201,29 @@ def none_after(tx: Tx, position: int, but: tuple[int, int]) -> SkippableRun | No
 
 def events_at(
     tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BATCH_EVENTS, wanted: Wanted | None = None
-) -> tuple[OfferBuilder, list[int]]:
+) -> tuple[FrameContent, list[int]]:
     """Return the events at `positions`, and the positions handled: included, removed, or not allowed or wanted."""
     sql = "SELECT site_no, table_no, physical, logical, state, id_prefix, event FROM meshnode_log WHERE position = ?"
-    offer = OfferBuilder.after(0, most)
-    done: list[int] = []
+    content = FrameContent.after(0, most)
+    handled: list[int] = []
     unwanted_bytes = 0
     for position in positions:
         if unwanted_bytes > SCAN_BYTES:
-            return offer, done
+            return content, handled
         row = tx.execute(sql, (position,)).fetchone()
         if row is None:
-            skip_removed(tx, position, position)
+            check_removed(tx, position, position)
         else:
             _, table_no, physical, _, state, prefix, event = row
             if wanted is not None and not wanted(position, *_origin(position, row[:4])):
                 unwanted_bytes += len(event) if type(event) is bytes else 0
             elif state != event_log.UNRESOLVED and allowed(table_no, physical):
                 data = event_log.checked_bytes(position, event, prefix)
-                if not offer.add(position, data):
-                    return offer, done  # the frame is full
-        done.append(position)
-    offer.exhausted = True
-    return offer, done
+                if not content.add(position, data):
+                    return content, handled  # the frame is full
+        handled.append(position)
+    content.exhausted = True
+    return content, handled
 
 
 def _origin(position: int, stored: Sequence[Any]) -> tuple[int, int, Hlc]:
@@ -239,29 +244,30 @@ def newest_of(tx: Tx, site_no: int, after: int, limit: int) -> list[int]:
     return [row[0] for row in takewhile(lambda row: row[0] > after, rows)]
 
 
-def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECORDS) -> OfferBuilder:
+def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECORDS) -> FrameContent:
     """Return the next records that the filter allows (profile §9)."""
-    offer = OfferBuilder.after(position)
+    content = FrameContent.after(position)
     with closing(tx.execute(_RECORDS.format(">"), (position, position))) as rows:
         for row in rows:
-            if allowed.allows(row) and not offer.add(row[0], _checked_record(*row[:3])):
-                return offer
-            offer.scanned_to = row[0]
-    offer.exhausted = True
-    return offer
+            if allowed.allows(row) and not content.add(row[0], _checked_record(*row[:3])):
+                return content
+            content.scanned_to = row[0]
+    content.exhausted = True
+    return content
 
 
 def records_at(
     tx: Tx, positions: Iterable[int], allowed: RecordFilter = MEMBERSHIP_RECORDS
-) -> tuple[OfferBuilder, list[int]]:
+) -> tuple[FrameContent, list[int]]:
     """Return the records at `positions` that the filter allows, and the positions handled."""
-    offer, done = OfferBuilder.after(0), []
+    content = FrameContent.after(0)
+    handled = []
     for position in positions:
         rows = tx.execute(_RECORDS.format("="), (position, position)).fetchall()
-        if rows and allowed.allows(rows[0]) and not offer.add(position, _checked_record(*rows[0][:3])):
+        if rows and allowed.allows(rows[0]) and not content.add(position, _checked_record(*rows[0][:3])):
             break
-        done.append(position)
-    return offer, done
+        handled.append(position)
+    return content, handled
 
 
 def _checked_record(position: int, record: object, record_id: object) -> bytes:
@@ -272,7 +278,7 @@ def _checked_record(position: int, record: object, record_id: object) -> bytes:
     return record
 
 
-def skip_removed(tx: Tx, first: int, last: int) -> None:
+def check_removed(tx: Tx, first: int, last: int) -> None:
     """Raise CorruptStateError unless all of these missing positions were recorded as removed (profile §8)."""
     lost = removed_ranges.first_unrecorded(tx, first, last)
     if lost is not None:

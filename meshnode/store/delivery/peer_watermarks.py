@@ -20,7 +20,7 @@ class PeerWatermarkRow(NamedTuple):
     site_no: int
     schema: str
     table: str
-    told: PeerWatermark
+    watermark: PeerWatermark
 
 
 def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
@@ -30,7 +30,10 @@ def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
         " JOIN meshnode_sites AS p ON p.no = t.peer_no JOIN meshnode_sites AS s ON s.no = t.site_no WHERE p.site = ?",
         (peer,),
     )
-    return {(row[0], row[1], row[2]): PeerWatermark(Hlc(from_sql(row[3]), from_sql(row[4])), row[5]) for row in found}
+    return {
+        (site, schema, table): PeerWatermark(Hlc(from_sql(physical), from_sql(logical)), reported_ms)
+        for site, schema, table, physical, logical, reported_ms in found
+    }
 
 
 def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
@@ -39,8 +42,8 @@ def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
         "INSERT OR REPLACE INTO meshnode_told (peer_no, site_no, schema, name, physical, logical, told_ms)"
         " VALUES (?, ?, ?, ?, ?, ?, ?)",
         [
-            (peer_no, *row[:3], to_sql(row.told.hlc.physical), to_sql(row.told.hlc.logical), row.told.told_ms)
-            for row in rows
+            (peer_no, site_no, schema, table, *map(to_sql, watermark.hlc), watermark.told_ms)
+            for site_no, schema, table, watermark in rows
         ],
     )
 

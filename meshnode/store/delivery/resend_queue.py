@@ -98,10 +98,7 @@ def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
     Retention must keep these events, because they may have to be sent again.
     """
     found: set[int] = set()
-    for site_no, path, site in tx.execute(
-        "SELECT o.site_no, o.path, s.site FROM meshnode_outbound AS o JOIN meshnode_sites AS s ON s.no = o.site_no"
-    ).fetchall():
-        stream = Stream(bytes(site), site_no, path)
+    for stream in outbound_stream.streams(tx):
         try:
             outbound = outbound_stream.read_outbound(tx, stream)
             staged = outbound_stream.read_staged(tx, stream, outbound) if outbound else []
@@ -109,8 +106,7 @@ def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
             staged = []  # the stream is already stopped and reported; its frames are unknown
         with_events = [row.items for row in staged if kind_of(row.items) == EVENT and row.items.kind != OFFERED]
         found.update(each for items in with_events for each in items.positions)
-        sql = "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?"
-        found.update(each for each in positions if tx.execute(sql, (*stream.key, EVENT, each)).fetchone())
+        found.update(each for each in positions if contains(tx, stream, each))
     return found.intersection(positions)
 
 

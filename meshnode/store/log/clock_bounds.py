@@ -24,17 +24,21 @@ def note_advance(tx: Tx, before: Hlc, after: Hlc, now_ms: int, newest_known: Cal
     While the HLC is ahead of the wall clock, the wall clock is the bound. When both leap, the device was either idle
     or its clock was set forward, so the bound is the newest event or record from before the leap.
     """
-    from_wall = beyond_skew(after.physical, now_ms)
-    if from_wall or (before != ZERO and after.physical > before.physical + SKEW_MS):
-        bound = Hlc(max(now_ms, 0), 0) if from_wall else newest_known(before)
+    is_ahead_of_wall = beyond_skew(after.physical, now_ms)
+    has_leapt = before != ZERO and after.physical > before.physical + SKEW_MS
+    if is_ahead_of_wall or has_leapt:
+        bound = Hlc(max(now_ms, 0), 0) if is_ahead_of_wall else newest_known(before)
         tx.execute(
             "INSERT OR REPLACE INTO meshnode_clock_bounds VALUES (?, ?, ?)",
-            (_packed(before), _packed(bound), from_wall),
+            (_packed(before), _packed(bound), is_ahead_of_wall),
         )
 
 
 def highest(tx: Tx, since: Hlc, reading: Hlc, limit: Hlc) -> Hlc:
-    """Return the highest bound up to `limit` that was recorded from reading `since` until `reading`."""
+    """Return the earliest real time at which `reading` can have been taken, or zero if nothing is known.
+
+    That is the highest bound recorded since the reading `since`. Bounds above `limit` are themselves wrongly dated.
+    """
     (bound,) = tx.execute(
         "SELECT max(bound) FROM meshnode_clock_bounds WHERE above >= ? AND above < ? AND bound <= ?",
         (_packed(since), _packed(reading), _packed(limit)),
@@ -62,7 +66,8 @@ def note_removed(tx: Tx, readings: Sequence[Hlc]) -> None:
     leaps = [ZERO, *(hlc_of_rank(above) for (above,) in found)]
     by_leap: dict[Hlc, list[Hlc]] = {}
     for hlc in readings:
-        by_leap.setdefault(leaps[bisect_left(leaps, hlc, 1) - 1], []).append(hlc)
+        preceding_leap = leaps[bisect_left(leaps, hlc, 1) - 1]
+        by_leap.setdefault(preceding_leap, []).append(hlc)
     for leap, removed in by_leap.items():
         name = f"{_REMOVED}{leap.physical}"
         if stored := meta.read(tx, name):

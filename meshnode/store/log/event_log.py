@@ -93,7 +93,11 @@ def with_references(tx: Tx) -> Iterator[NewEvent]:
 def of_row(tx: Tx, table_no: int, key_bytes: bytes, *, annotations: bool = False) -> list[tuple[int, Event]]:
     """Return the position and event of each logged write or delete of a row, in rank order."""
     found = ((position, parse(data)) for position, data in row_hashes.candidates(tx, table_no, key_bytes))
-    wanted = (each for each in found if each[1].key_bytes == key_bytes and (annotations or not each[1].is_annotation))
+    wanted = (
+        (position, event)
+        for position, event in found
+        if event.key_bytes == key_bytes and (annotations or not event.is_annotation)  # the index has only hashes
+    )
     return sorted(wanted, key=lambda each: each[1].rank)
 
 
@@ -142,9 +146,9 @@ def positions_of(tx: Tx, ranks: Iterable[Rank]) -> Iterator[int]:
 
 def ancestry_cells(tx: Tx, ranks: Iterable[Rank]) -> dict[Rank, bytes | None]:
     """Return the ancestry cell of each of these events that is logged and readable, or None if it has none."""
-    cells = dict(
-        _select_by_rank(tx, ranks, f"column5, iif(instr(event, x'{ANCESTRY_CELL.encode().hex()}'), event, NULL)")
-    )
+    # Most events have no such cell, so load and parse only those that contain its name.
+    rank_and_event = f"column5, iif(instr(event, x'{ANCESTRY_CELL.encode().hex()}'), event, NULL)"
+    cells = dict(_select_by_rank(tx, ranks, rank_and_event))
     for rank in [rank for rank, stored in cells.items() if stored is not None]:
         try:
             cells[rank] = ancestry_untrusted(unpack(cells[rank]))
@@ -337,7 +341,7 @@ def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: E
     tx.execute(
         "UPDATE meshnode_log SET site_no = ?, physical = ?, logical = ?, id_prefix = ?, table_no = ?"
         " WHERE position = ?",
-        (*_row(position, site_no, table_no, APPLIED, event)[1:6], position),
+        (site_no, *map(to_sql, event.hlc), id_prefix(event.event_id), table_no, position),
     )
     row_hashes.add(tx, [row_hashes.entry(position, table_no, event.key_bytes)])
 

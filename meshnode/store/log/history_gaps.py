@@ -141,7 +141,7 @@ def _name(entry: TableEntry) -> str:
 
 def _checksum(high: int | None, low: int | None) -> int:
     """Join the two halves in which SQLite has summed a checksum. Each is None if there were no rows."""
-    return ((high or 0) << 24) + (low or 0) & CHECKSUM_MASK
+    return (((high or 0) << 24) + (low or 0)) & CHECKSUM_MASK
 
 
 def _read(tx: Tx, condition: str, *values: object) -> list[Gap]:

@@ -47,7 +47,7 @@ def remove_request(tx: Tx, request_id: bytes) -> None:
 
 
 def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]]:
-    """Return the complement of disjoint, ascending `(lower, upper]` spans."""
+    """Return the complement of disjoint, ascending `(lower, upper]` spans. A bound of None is unlimited."""
     gaps: list[tuple[Bound, Bound]] = []
     above: Bound = None
     for lower, upper in spans:

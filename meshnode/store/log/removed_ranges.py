@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshnode.store.sqlite.database import Tx
 
@@ -18,18 +18,24 @@ PURGED: Final = "taken back"
 LOST: Final = "lost"  # deleted by hand or by disk damage, and written off by `check --repair`
 
 
+class _Range(NamedTuple):
+    first: int
+    last: int
+    why: str
+
+
 def record(tx: Tx, positions: Iterable[int], why: str) -> None:
     """Record positions that this transaction removes. An already recorded position keeps its reason."""
     for first, last in _runs(sorted(each for each in set(positions) if not is_recorded(tx, each))):
         start, end = first, last
-        # Join the neighboring ranges that have the same reason. Each is (first, last, reason).
+        # Join the neighboring ranges that have the same reason.
         before = _range_at(tx, first - 1)
-        if before is not None and before[2] == why:
-            start = before[0]
+        if before is not None and before.why == why:
+            start = before.first
         after = _range_at(tx, last + 1)
-        if after is not None and after[2] == why:
-            end = after[1]
-            tx.execute("DELETE FROM meshnode_removed WHERE first = ?", (after[0],))
+        if after is not None and after.why == why:
+            end = after.last
+            tx.execute("DELETE FROM meshnode_removed WHERE first = ?", (after.first,))
         tx.execute("INSERT OR REPLACE INTO meshnode_removed (first, last, why) VALUES (?, ?, ?)", (start, end, why))
 
 
@@ -44,7 +50,7 @@ def first_unrecorded(tx: Tx, first: int, last: int) -> int | None:
         found = _range_at(tx, first)
         if found is None:
             return first
-        first = found[1] + 1
+        first = found.last + 1
     return None
 
 
@@ -98,11 +104,11 @@ def any_of(tx: Tx, reasons: Sequence[str]) -> bool:
     return found.fetchone() is not None
 
 
-def _range_at(tx: Tx, position: int) -> tuple[int, int, str] | None:
+def _range_at(tx: Tx, position: int) -> _Range | None:
     row = tx.execute(
         "SELECT first, last, why FROM meshnode_removed WHERE first <= ? ORDER BY first DESC LIMIT 1", (position,)
     ).fetchone()
-    return None if row is None or row[1] < position else (row[0], row[1], row[2])
+    return None if row is None or row[1] < position else _Range(*row)
 
 
 def _runs(positions: list[int]) -> Iterator[tuple[int, int]]:

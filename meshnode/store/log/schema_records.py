@@ -104,7 +104,7 @@ def is_superseded(tx: Queryable, record: SchemaRecord) -> bool:
 
 
 def usage_with(tx: Queryable, record: SchemaRecord) -> Usage:
-    """Return the storage that the record's signer would use once the record is stored."""
+    """Return the storage that the record's signer would use with this record, and without the one that it replaces."""
     count, size = tx.execute(
         "SELECT count(*), total(length(record)) FROM meshnode_schema_records"
         " WHERE signer = ? AND (schema = ? AND name = ? AND cut = ?) IS NOT 1",
@@ -144,7 +144,9 @@ def _read(tx: Queryable, clause: str, *values: object) -> list[Published[Any]]:
     query = f"SELECT record_id, record FROM meshnode_schema_records WHERE {clause}"  # noqa: S608  # constant SQL
     found = []
     for record_id, data in tx.execute(query, values).fetchall():
-        record = None if type(data) is not bytes else _parse(data) if len(data) > _CACHED_BYTES else _cached(data)
+        record = None
+        if type(data) is bytes:
+            record = _parse(data) if len(data) > _CACHED_BYTES else _parse_cached(data)
         if record is None or record.record_id != record_id:
             raise CorruptStateError(f"a schema record in the database cannot be read; {REPAIR_ADVICE}")
         found.append(Published(record.signer, record.body))
@@ -158,4 +160,4 @@ def _parse(data: bytes) -> SchemaRecord | None:
         return None
 
 
-_cached: Final = lru_cache(maxsize=2048)(_parse)
+_parse_cached: Final = lru_cache(maxsize=2048)(_parse)

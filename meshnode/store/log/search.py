@@ -49,36 +49,29 @@ class Found(NamedTuple):
 
 def entries_after(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """Return the matches after `position`, stopping at `limit` entries or `size` bytes of events."""
-    return _scan(_rows(tx, position), position, wanted, limit, size)
+    rows = tx.execute(f"{_ENTRIES} WHERE position > ? ORDER BY position LIMIT ?", (position, SCAN_ROWS))
+    return _scan(rows, position, wanted, limit, size)
 
 
 def entries_before(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """Search like `entries_after`, but backwards from `position`."""
-    return _scan(_rows_back(tx, position), position, wanted, limit, size)
+    rows = tx.execute(f"{_ENTRIES} WHERE position < ? ORDER BY position DESC LIMIT ?", (position, SCAN_ROWS))
+    return _scan(rows, position, wanted, limit, size)
 
 
 def _scan(rows: Any, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """Collect matching rows up to `limit` entries or `size` bytes, with the position from which to continue."""
     found: list[Entry] = []
     seen = 0
-    for row in rows:
+    for position, site_no, physical, logical, table_no, state, event_size in rows:
         seen += 1
-        entry = Entry(row[0], row[1], Hlc(from_sql(row[2]), from_sql(row[3])), row[4], row[5], row[6])
-        position = entry.position
+        entry = Entry(position, site_no, Hlc(from_sql(physical), from_sql(logical)), table_no, state, event_size)
         if _matches(entry, wanted):
             found.append(entry)
             size -= entry.size
             if len(found) >= limit or size <= 0:
                 return Found(found, position, more=True)
     return Found(found, position, seen >= SCAN_ROWS)
-
-
-def _rows(tx: Tx, position: int) -> Any:
-    return tx.execute(f"{_ENTRIES} WHERE position > ? ORDER BY position LIMIT ?", (position, SCAN_ROWS))
-
-
-def _rows_back(tx: Tx, position: int) -> Any:
-    return tx.execute(f"{_ENTRIES} WHERE position < ? ORDER BY position DESC LIMIT ?", (position, SCAN_ROWS))
 
 
 def _matches(entry: Entry, wanted: LogFilter) -> bool:

@@ -51,9 +51,9 @@ def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
     for key in sorted(groups.keys() | held.keys() | newest.keys()):
         group = groups.get(key) or Group(*key)
         known = max(newest.get(key, ZERO), group.reached, *group.rejected)
-        reason = _reason(group, held.get(key, 0), known, is_own=sites.get(key[0]) == own)
-        if reason is not None and key[0] in sites:
-            name = (sites[key[0]], *_table(tx, key[1]))
+        reason = _reason(group, held.get(key, 0), known, is_own=sites.get(group.site_no) == own)
+        if reason is not None and group.site_no in sites:
+            name = (sites[group.site_no], *_table(tx, group.table_no))
             found.append(StalledGroup(name, group.applied, known, reason, held.get(key, 0)))
     return found
 

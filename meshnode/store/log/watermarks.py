@@ -227,9 +227,15 @@ def reset_groups(tx: Tx, schema: str, name: str) -> None:
 
 def _group(row: Sequence[Any]) -> Group:
     """Decode a row of `meshnode_watermarks`, as `save` wrote it."""
-    reached, low = (None if each is None else Hlc(*_PAIR.unpack(each)) for each in row[4:6])
-    highest = tuple(Hlc(*each) for each in _PAIR.iter_unpack(row[6] or b""))
-    return Group(row[0], row[1], Hlc(from_sql(row[2]), from_sql(row[3])), reached or ZERO, low, highest)
+    site_no, table_no, physical, logical, reached, lowest, highest = row
+    return Group(
+        site_no,
+        table_no,
+        applied=Hlc(from_sql(physical), from_sql(logical)),
+        reached=ZERO if reached is None else Hlc(*_PAIR.unpack(reached)),
+        rejected_low=None if lowest is None else Hlc(*_PAIR.unpack(lowest)),
+        rejected_highest=tuple(Hlc(*each) for each in _PAIR.iter_unpack(highest or b"")),
+    )
 
 
 def _advance(tx: Tx, groups: Iterable[Group]) -> None:

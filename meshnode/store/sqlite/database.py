@@ -231,6 +231,11 @@ class Database:
             self._guard.unlock_writer()
 
     def _begin(self, tx: Tx) -> None:
+        """Begin a write transaction, and back SQLite's lock with one that closing the file elsewhere cannot drop.
+
+        POSIX drops a process's locks on a file whenever any of its threads closes that file, for example after copying
+        it. If that happens before the second lock is taken, begin again.
+        """
         for _ in range(_BEGIN_ATTEMPTS):
             tx.execute("BEGIN IMMEDIATE")
             if self._guard.lock_writer():

@@ -40,7 +40,8 @@ _DATABASE_MOVED: Final = 8 | 4 << 8  # SQLITE_READONLY_DBMOVED, which is not a p
 
 def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
     """Convert an SQLite error into a StoreError that suggests a fix. `what` describes the failed operation."""
-    text, extended = str(error), getattr(error, "sqlite_errorcode", 0)
+    text = str(error)
+    extended = getattr(error, "sqlite_errorcode", 0)
     if extended == _DATABASE_MOVED:
         return StoreError(f"{what}: {text}; the file was moved or replaced while it was open")
     code = extended & 0xFF

@@ -109,7 +109,11 @@ class TableNumbers:
         return entry
 
     def named(self, tx: Tx, schema: str, name: str) -> TableEntry:
-        """Return the entry for a name that a user gave, which may stand for a token-keyed table (profile §5.10)."""
+        """Return the entry for a table name that a user gave.
+
+        A table whose key has a *token*, to tell apart rows with the same automatic id, replicates under a marked name
+        that users do not see. So both names are tried (profile §5.10).
+        """
         entry = self.entry(tx, schema, name)
         if entry.registered:
             return entry
@@ -183,14 +187,15 @@ class TableNumbers:
 
 
 def _entry(tx: Tx, row: tuple[int, str, str, int, int, int | bytes, int | bytes, str]) -> TableEntry:
-    forgotten = tx.execute("SELECT 1 FROM meshnode_forgotten WHERE table_no = ? LIMIT 1", (row[0],)).fetchone()
+    no, schema, name, registered, own_numbers, physical, logical, table_class = row
+    forgotten = tx.execute("SELECT 1 FROM meshnode_forgotten WHERE table_no = ? LIMIT 1", (no,)).fetchone()
     return TableEntry(
-        row[1],
-        row[2],
-        row[0],
-        registered=bool(row[3]),
-        own_numbers=bool(row[4]),
-        horizon=Hlc(from_sql(row[5]), from_sql(row[6])),
+        schema,
+        name,
+        no,
+        registered=bool(registered),
+        own_numbers=bool(own_numbers),
+        horizon=Hlc(from_sql(physical), from_sql(logical)),
         forgotten=forgotten is not None,
-        table_class=TableClass(row[7]),
+        table_class=TableClass(table_class),
     )

@@ -47,7 +47,7 @@ def pack(data: bytes) -> bytes:
         # A key may contain these strings too. Searching from both ends towards it never cuts it.
         columns, has_key, rest = rest.partition(_ROW_KEY)
         rest, has_logical, logical = rest.rpartition(_LOGICAL)
-        tag = 2 if columns == b"\xf6" else 1
+        tag = 2 if columns == b"\xf6" else 1  # a delete's payload is CBOR null
         key, has_operation, table = rest.rpartition(_OPERATIONS[tag])
         numbers = (tag, len(signer), len(key), len(table), len(logical))
         if has_payload and has_key and has_logical and has_operation and max(numbers) <= 0xFF:
@@ -61,21 +61,21 @@ def unpack(stored: T) -> T | bytes:
         return stored
     if stored[0] == 0 or len(stored) < _PREAMBLE_BYTES:
         return stored[1:]
-    key = _PREAMBLE_BYTES + stored[1]
-    table = key + stored[2]
-    logical = table + stored[3]
-    columns = logical + stored[4]
+    key_at = _PREAMBLE_BYTES + stored[1]
+    table_at = key_at + stored[2]
+    logical_at = table_at + stored[3]
+    columns_at = logical_at + stored[4]
     parts = (
         _HEADER,
-        stored[_PREAMBLE_BYTES:key],
+        stored[_PREAMBLE_BYTES:key_at],
         _PAYLOAD,
-        stored[columns:-_TAIL_BYTES],
+        stored[columns_at:-_TAIL_BYTES],
         _ROW_KEY,
-        stored[key:table],
+        stored[key_at:table_at],
         _OPERATIONS[stored[0]],
-        stored[table:logical],
+        stored[table_at:logical_at],
         _LOGICAL,
-        stored[logical:columns],
+        stored[logical_at:columns_at],
         _PHYSICAL,
         stored[-_TAIL_BYTES:],
     )

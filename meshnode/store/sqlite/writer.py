@@ -102,16 +102,16 @@ class Job(msgspec.Struct, frozen=True):
         complete()
 
 
-Together = Callable[[Job, Iterable[Job]], None]
+GroupCommit = Callable[[Job, Iterable[Job]], None]
 """A group commit: runs a joinable job with any number of the joinable jobs that follow it."""
 
 
 class Writer:
     """Runs jobs one at a time, in fair order, on a dedicated `executor`."""
 
-    def __init__(self, executor: Executor, together: Together = lambda job, _waiting: job.run()) -> None:
+    def __init__(self, executor: Executor, commit_group: GroupCommit = lambda job, _waiting: job.run()) -> None:
         self._executor = executor
-        self._together = together
+        self._commit_group = commit_group
         self._lock = RLock()  # reentrant, because an inline executor runs jobs on the submitting thread
         self._turns: Turns[Job] = Turns()
 
@@ -123,7 +123,7 @@ class Writer:
                 self._turns.reset()
             self._turns.add(job, lane)
             try:
-                self._executor.submit(self._next)  # one call per job, though not necessarily for this job
+                self._executor.submit(self._run_next)  # one call per job, though not necessarily for this job
             except RuntimeError:
                 self._turns.withdraw(lane)
                 raise
@@ -138,12 +138,12 @@ class Writer:
         """Stop accepting jobs and wait for the queued ones to finish."""
         self._executor.shutdown()
 
-    def _next(self) -> None:
+    def _run_next(self) -> None:
         job = self._take(joining=False)
         if job is None:
             return  # the job was cancelled or ran in an earlier group commit
         if job.joinable:
-            self._together(job, iter(partial(self._take, joining=True), None))
+            self._commit_group(job, iter(partial(self._take, joining=True), None))
         else:
             job.run()
 

@@ -241,7 +241,7 @@ class AdoptedFile(NamedTuple):
 
     @property
     def stand_ins(self) -> dict[str, Collation]:
-        """The profile's collations, unless the last round found that one does not fit the file."""
+        """The profile's substitutes for the application's own collations, or none if one sorts the file wrongly."""
         return {} if WRONG_ORDER in self.state.problem else self.options.profile.collations
 
 
@@ -281,7 +281,7 @@ def has_old_adoption(tx: Queryable) -> bool:
 
 
 def has_old_unsigned(tx: Queryable, table_no: int) -> bool:
-    """Return whether such a store has yet to sign or scan some rows of a table."""
+    """Return whether a store inside an adopted file (up to format 7) has yet to sign or scan rows of a table."""
     sql = (
         "SELECT 1 FROM meshnode_captured WHERE table_no = ?"
         " UNION ALL SELECT 1 FROM meshnode_adopted WHERE table_no = ? AND looked NOT NULL LIMIT 1"
@@ -317,7 +317,10 @@ def set_path(tx: Tx, file_no: int, path: str) -> None:
 
 
 def request_reconciliation(tx: Tx, file_no: int, *, awaits_peer: bool = False) -> None:
-    """Make the file's position unexpected, so that its rows are matched with the store's again."""
+    """Have a file's rows matched with the store's again, optionally only after catching up with a peer.
+
+    The file and the store each record the last checkout. Changing the store's copy makes the file look restored.
+    """
     (state,) = (file.state for file in read_all(tx) if file.no == file_no)
     state.position = msgspec.structs.replace(state.position, random=b"")
     state.planned = state.planned and msgspec.structs.replace(state.planned, random=b"")
@@ -327,7 +330,7 @@ def request_reconciliation(tx: Tx, file_no: int, *, awaits_peer: bool = False) -
 
 
 def request_erasure(tx: Tx, table_no: int) -> None:
-    """Have the file that shows a table rewritten after its next checkout."""
+    """Have a table's file vacuumed after its next checkout, so that no trace of a forgotten row remains."""
     for (file_no,) in tx.execute("SELECT file_no FROM meshnode_file_tables WHERE table_no = ?", (table_no,)).fetchall():
         (state,) = (file.state for file in read_all(tx) if file.no == file_no)
         save_state(tx, file_no, msgspec.structs.replace(state, erase=True))

@@ -75,11 +75,12 @@ def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
         return frozenset()
     # A recreated table has another row in `sqlite_master`, but so may any table after VACUUM.
     vacuumed = _is_renumbered(before.objects, now.objects)
-    return frozenset(
-        name.removeprefix(_TABLE)
-        for name, (row, digest) in _tables(before.objects).items()
-        if name in now.objects and now.objects[name][1] == digest and (vacuumed or now.objects[name][0] == row)
-    )
+    same = []
+    for name, (rowid, digest) in _tables(before.objects).items():
+        new_rowid, new_digest = now.objects.get(name, (None, None))
+        if new_digest == digest and (vacuumed or new_rowid == rowid):
+            same.append(name.removeprefix(_TABLE))
+    return frozenset(same)
 
 
 def _statements(before: Objects, now: Objects) -> int:
@@ -87,6 +88,7 @@ def _statements(before: Objects, now: Objects) -> int:
     new, gone = now.keys() - before.keys(), before.keys() - now.keys()
     created = max(len(new) - len(gone), 0)
     common = before.keys() & now.keys()
+    # All other differences count as one, since a single DROP or RENAME can affect many objects.
     differs = len(new) > created or bool(gone) or any(before[name] != now[name] for name in common)
     # VACUUM only lowers rowids, so a table with a higher one was recreated. That takes a second statement, unless the
     # old table still exists under a new name that is already counted.

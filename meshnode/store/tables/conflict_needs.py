@@ -66,7 +66,7 @@ class ConflictNeeds:
 
     def open_rows(self) -> Iterator[RowId]:
         """Yield the rows that have an open conflict."""
-        return (row for row in self._conflicts if self._open(row))
+        return (row for row in self._conflicts if self._open_conflicts(row))
 
     def restorable_rows(self) -> set[RowId]:
         """Return the rows that resolving a conflict may bring back."""
@@ -77,30 +77,32 @@ class ConflictNeeds:
         if any(each.column is None for each in self._conflicts.get(row, ())):
             return True
         if not self._conflicts or (row not in self._conflicts and row[0] not in self._adopted):
-            return False
+            return False  # only a row of an adopted file can come back as the parent or child of another
         state = row_states.get(self._tx, *row)
         is_deleted = state is not None and state.tombstone is not None
         return is_deleted and (row in self._conflicts or row in self._with_relatives)
 
     def events(self, row: RowId) -> set[Rank]:
         """Return the ranks of a row's events that must stay in the log, even if they are superseded."""
-        conflicts = self._open(row)
+        conflicts = self._open_conflicts(row)
         if not conflicts:
             return set()
         if any(each.hides_row for each in conflicts):  # an invalid row goes back to its last valid version
-            return {event.rank for event in self._log(row)}
+            return {event.rank for event in self._logged_events(row)}
         has_blobs = references.of_row_exist(self._tx, *row)
         ranks = {rank for each in conflicts if has_blobs or not each.has_values for rank in each.sides}
         if any(each.is_derived for each in conflicts):
             ranks |= self._heads(row)
         # A blob is served and downloaded only while an event refers to it.
-        if has_blobs and (described := self._described.get(row)):
-            ranks.update(event.rank for event in self._log(row) if described & blobs_in((event.columns or {}).values()))
+        if has_blobs and (described := self._attachments_by_row.get(row)):
+            ranks.update(
+                event.rank for event in self._logged_events(row) if described & blobs_in((event.columns or {}).values())
+            )
         return ranks
 
     def blobs(self, row: RowId) -> set[Blob]:
         """Return the blobs that resolving an open conflict may write to a row."""
-        conflicts = self._open(row)
+        conflicts = self._open_conflicts(row)
         values = [
             value
             for each in conflicts
@@ -110,22 +112,23 @@ class ConflictNeeds:
         ]
         on_row = [each for each in conflicts if each.column is None]
         # Bringing the row back may write any value of either side, or one that the delete took.
-        if on_row or ((conflicts or row not in self._conflicts) and self.restores(row)):
-            events = self._log(row)
+        only_acknowledged = not conflicts and row in self._conflicts
+        if on_row or (not only_acknowledged and self.restores(row)):
+            events = self._logged_events(row)
             sides = {rank for each in on_row for rank in each.sides}
             sides |= row_heads.get(self._tx, *row)
             values += [value for event in events if event.rank in sides for value in (event.columns or {}).values()]
             values += undeleted(each for each in events if not each.is_annotation).values()
-        return blobs_in(values) | (self._described.get(row, set()) if conflicts else set())
+        return blobs_in(values) | (self._attachments_by_row.get(row, set()) if conflicts else set())
 
     def attachments(self) -> set[Blob]:
         """Return the attachments that the ledgers describe. No event may refer to them any more, or yet."""
-        return set().union(*self._described.values())
+        return set().union(*self._attachments_by_row.values())
 
-    def _open(self, row: RowId) -> list[_Conflict]:
+    def _open_conflicts(self, row: RowId) -> list[_Conflict]:
         return [each for each in self._conflicts.get(row, ()) if each.is_open]
 
-    def _log(self, row: RowId) -> list[Event]:
+    def _logged_events(self, row: RowId) -> list[Event]:
         return [event for _, event in event_log.of_row(self._tx, *row, annotations=True)]
 
     def _heads(self, row: RowId) -> set[Rank]:
@@ -145,7 +148,7 @@ class ConflictNeeds:
         return dict(found)
 
     @cached_property
-    def _described(self) -> dict[RowId, set[Blob]]:
+    def _attachments_by_row(self) -> dict[RowId, set[Blob]]:
         """The attachments that the conflicts' stored values describe, by row."""
         found: dict[RowId, set[Blob]] = {}
         for table_no, key, encoded in self._tx.execute(_STORED_VALUES):
@@ -159,4 +162,5 @@ class ConflictNeeds:
 
     @cached_property
     def _with_relatives(self) -> set[RowId]:
+        """The rows that resolving a conflict may bring back, with their deleted parents and children."""
         return RowFamily(self._tx).with_deleted_relatives([row for row in self._conflicts if self.restores(row)])

@@ -31,6 +31,7 @@ def read(tx: Tx, table_no: int | None, aliases: Mapping[str, str]) -> dict[str, 
         found = {} if stored is None else _decode(stored)
     except (msgspec.DecodeError, TypeError, UnicodeDecodeError):
         return {}  # they are learned again from the signed definitions
+    # In ascending order, so that the greatest declaration wins if several names stand for one column.
     return {aliases.get(name, name): found[name] for name in sorted(found, key=found.__getitem__)}
 
 

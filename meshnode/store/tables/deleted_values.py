@@ -41,7 +41,9 @@ class DeletedValues:
 
     def __init__(self, tx: Tx, entry: TableEntry) -> None:
         assert entry.no is not None
-        self._tx, self._entry, self._table_no = tx, entry, entry.no
+        self._tx = tx
+        self._entry = entry
+        self._table_no = entry.no
         self._gaps = history_gaps.of_table(tx, entry)
         self._is_open = cache(lambda gap: not history_gaps.is_closed(tx, entry, gap))
 
@@ -55,15 +57,18 @@ class DeletedValues:
 
         `lacks_columns` says that some column has no logged value, and so is either null or lost.
         """
-        tx, fetched = self._tx, fetched_rows.read(self._tx, tombstone)
+        tx = self._tx
+        fetched = fetched_rows.read(tx, tombstone)
         if fetched is not None and fetched.whole:  # a member has supplied its last values
             return True
         events = _since_insert(event_log.of_row(tx, self._table_no, key))
         delete = min((event.rank for _, event in events if event.columns is None), default=tombstone)
         gaps = [gap for gap in self._gaps if hlc_of_rank(delete).physical <= gap.exact_from_ms]
-        skipped = (history_gaps.ARRIVING, *([history_gaps.NOT_SENT] if has_declined_history(tx) else []))
-        if any(gap.reason in skipped and self._is_open(gap) for gap in gaps):
-            return False  # a skipped event may have overwritten the values that are here
+        catch_up_reasons = [history_gaps.ARRIVING]
+        if has_declined_history(tx):
+            catch_up_reasons.append(history_gaps.NOT_SENT)
+        if any(gap.reason in catch_up_reasons and self._is_open(gap) for gap in gaps):
+            return False  # an event that a catch-up skipped may have overwritten the values that are here
         if self._may_be_outdated(gaps, events, delete):
             return False
         if not lacks_columns and not (fetched and fetched.doubtful):
@@ -79,20 +84,26 @@ class DeletedValues:
     def _may_be_outdated(self, gaps: Sequence[Gap], events: Sequence[tuple[int, Event]], delete: Rank) -> bool:
         """Return whether a member may have dropped a write that came between the row's logged writes and its delete."""
         deleter = delete[SITE_OF_RANK]
-        first_ms = events[0][1].hlc.physical if events else 0
         if deleter == meta.read_bytes(self._tx, meta.SITE):
             return False
-        return clock_bytes(hlc_of_rank(delete), deleter) > _complete_to(self._tx, self._entry, deleter) and any(
-            first_ms <= gap.until_ms
-            and (gap.site != deleter or gap.reason == history_gaps.EVICTED_ALL)
-            and self._is_open(gap)
-            for gap in gaps
-            if gap.site and gap.reason != history_gaps.OLD_PEER
-        )
+        if clock_bytes(hlc_of_rank(delete), deleter) <= _complete_to(self._tx, self._entry, deleter):
+            return False  # it arrived before the gaps, or from the deleter itself
+        first_ms = events[0][1].hlc.physical if events else 0
+        for gap in gaps:
+            is_from_member = gap.site and gap.reason != history_gaps.OLD_PEER
+            # The deleter keeps the row's last values, unless it has evicted everything.
+            may_drop_values = gap.site != deleter or gap.reason == history_gaps.EVICTED_ALL
+            if is_from_member and may_drop_values and first_ms <= gap.until_ms and self._is_open(gap):
+                return True
+        return False
 
 
 def note_sent_by_deleter(tx: Tx, entry: TableEntry, site: bytes, hlc: Hlc) -> None:
-    """Record that a site has itself sent all that it has of a table, including its own events up to this clock."""
+    """Record that a site has itself sent all that it has of a table, including its own events up to this clock.
+
+    Its deletes up to there have thus come with their rows' last values. To save a write per batch, this is stored only
+    until the clock has passed the gaps that other members left.
+    """
     gaps = (gap for gap in history_gaps.of_table(tx, entry) if gap.reason == history_gaps.NOT_SENT and gap.site != site)
     if any(_complete_to(tx, entry, site) <= clock_bytes(Hlc(gap.exact_from_ms, 2**64 - 1), site) for gap in gaps):
         _raise_complete_to(tx, entry, site, hlc)
@@ -127,8 +138,10 @@ def _witness(events: Sequence[tuple[int, Event]]) -> Rank | None:
     deletes = [(position, event.rank) for position, event in events if event.columns is None]
     if not deletes:
         return None
-    logged, rank = min(position for position, _ in deletes), deletes[0][1]
-    return max((event.rank for position, event in events if position < logged and event.rank < rank), default=None)
+    first_position = min(position for position, _ in deletes)
+    _, lowest_rank = deletes[0]
+    earlier = (event.rank for position, event in events if position < first_position and event.rank < lowest_rank)
+    return max(earlier, default=None)
 
 
 def _since_insert(events: Sequence[tuple[int, Event]]) -> Sequence[tuple[int, Event]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
@@ -21,7 +21,17 @@ _AUTOINCREMENT: Final = re.compile(r"\bAUTOINCREMENT\b", re.IGNORECASE)
 _QUOTED: Final = re.compile(
     r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"|`(?:[^`]|``)*`|\[[^]]*\]|--[^\n]*|/\*.*?\*/", re.DOTALL
 )
-_HIDDEN_NORMAL: Final = 0
+
+
+class _ColumnInfo(NamedTuple):
+    """A row of `PRAGMA table_xinfo`."""
+
+    name: str
+    declared: str
+    not_null: int
+    default: str | None
+    key_index: int  # its place in the primary key, from 1; 0 for other columns
+    generated: int
 
 
 def open_replicated_table(tx: Tx, entry: TableEntry) -> ReplicatedTable | str:
@@ -35,15 +45,14 @@ def open_replicated_table(tx: Tx, entry: TableEntry) -> ReplicatedTable | str:
 def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
     """Describe the table. Raises RegistrationError with the first reason why it cannot be replicated."""
     strict = _is_strict_table(tx, entry)
-    described, key_rows = _described(tx, entry)
+    described, key_rows = _read_columns(tx, entry)
     fault = next(_faults(tx, entry, described, key_rows, own_numbers=own_numbers), None)
     if fault is not None:
         raise RegistrationError(fault)
     key = tuple(column_of(row, strict=strict) for row in key_rows)
-    # Not in the key, and not generated.
-    others = [column_of(row, strict=strict) for row in described if not row[4] and row[5] == _HIDDEN_NORMAL]
+    others = [column_of(row, strict=strict) for row in described if not (row.key_index or row.generated)]
     renamed = renames.read(tx, entry.no)
-    aliases = renames.aliases(renamed, {row[0] for row in described})
+    aliases = renames.aliases(renamed, {row.name for row in described})
     if aliases:
         others = [replace(each, former_names=renames.former_names(renamed, each.name, aliases)) for each in others]
     rules = declared_rules.in_effect(tx, entry.no, aliases)
@@ -64,19 +73,18 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
     )
 
 
-def _described(tx: Tx, entry: TableEntry) -> tuple[list[Sequence[Any]], list[Sequence[Any]]]:
+def _read_columns(tx: Tx, entry: TableEntry) -> tuple[list[_ColumnInfo], list[_ColumnInfo]]:
     """Return all columns, and the key columns in primary key order."""
-    described = tx.execute(
-        "SELECT name, type, \"notnull\", dflt_value, pk, hidden FROM pragma_table_xinfo(?, 'main')", (entry.text,)
-    ).fetchall()
-    return described, sorted((row for row in described if row[4]), key=lambda row: int(row[4]))
+    sql = "SELECT name, type, \"notnull\", dflt_value, pk, hidden FROM pragma_table_xinfo(?, 'main')"
+    described = list(map(_ColumnInfo._make, tx.execute(sql, (entry.text,))))
+    return described, sorted((row for row in described if row.key_index), key=lambda row: row.key_index)
 
 
 def _faults(
     tx: Tx,
     entry: TableEntry,
-    described: Sequence[Sequence[Any]],
-    key_rows: Sequence[Sequence[Any]],
+    described: Sequence[_ColumnInfo],
+    key_rows: Sequence[_ColumnInfo],
     *,
     own_numbers: bool,
 ) -> Iterator[str]:
@@ -85,10 +93,10 @@ def _faults(
     if unreadable:
         yield f"a column definition of table {entry.text!r} contains {bytes(unreadable[0])!r}, which is not UTF-8"
         return
-    yield from _name_faults(entry, [row[0] for row in described], len(key_rows))
-    yield from _index_faults(tx, entry, [row[0] for row in key_rows])
+    yield from _name_faults(entry, [row.name for row in described], len(key_rows))
+    yield from _index_faults(tx, entry, [row.name for row in key_rows])
     if key_rows and not own_numbers and _is_rowid_key(tx, entry):
-        yield _numbering_fault(tx, entry, key_rows[0][0])
+        yield _numbering_fault(tx, entry, key_rows[0].name)
 
 
 def _is_rowid_key(tx: Tx, entry: TableEntry) -> bool:
@@ -123,14 +131,15 @@ def _is_strict_table(tx: Tx, entry: TableEntry) -> bool:
     ).fetchone()
     if row is None:
         _raise_missing(tx, entry)
-    kind, refused = row[0], "only ordinary tables can be synced"
+    kind, is_strict = row
+    refused = "only ordinary tables can be synced"
     if kind == "view":
         raise RegistrationError(f"{entry.text!r} is a view; {refused}")
     if kind == "virtual":
         raise RegistrationError(f"{entry.text!r} is a virtual table; {refused}")
     if kind != "table":
         raise RegistrationError(f"{entry.text!r} is a part of a virtual table; {refused}: choose another name")
-    return bool(row[1])
+    return bool(is_strict)
 
 
 def _raise_missing(tx: Tx, entry: TableEntry) -> NoReturn:

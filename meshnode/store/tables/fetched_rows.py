@@ -28,7 +28,7 @@ class FetchedRow(msgspec.Struct, frozen=True, array_like=True):
 
 def read(tx: Tx, tombstone: Rank) -> FetchedRow | None:
     """Return the record of the row with this delete, or None."""
-    return _valid(tx, meta.read(tx, _PREFIX + tombstone.hex()))
+    return _decode_if_current(tx, meta.read(tx, _PREFIX + tombstone.hex()))
 
 
 def write(tx: Tx, tombstone: Rank, record: FetchedRow) -> None:
@@ -40,11 +40,12 @@ def remove_outdated(tx: Tx) -> None:
     """Delete the records whose events have left the log."""
     sql = "SELECT name, value FROM meshnode_meta WHERE name GLOB ?"
     for name, stored in tx.execute(sql, (f"{_PREFIX}*",)).fetchall():
-        if (record := _valid(tx, stored)) is None or not record.ranks:
+        if (record := _decode_if_current(tx, stored)) is None or not record.ranks:
             meta.remove(tx, name)
 
 
-def _valid(tx: Tx, stored: object) -> FetchedRow | None:
+def _decode_if_current(tx: Tx, stored: object) -> FetchedRow | None:
+    """Decode a record. Return None if it is unreadable, or one of its events has left the log."""
     try:
         record = msgspec.msgpack.decode(stored, type=FetchedRow) if isinstance(stored, bytes) else None
     except msgspec.DecodeError:

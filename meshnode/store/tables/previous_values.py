@@ -23,12 +23,12 @@ def written_columns(state: RowState, destination: ReplicatedTable) -> Container[
     return destination.columns if state.tombstone is not None else state.columns
 
 
-def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[str, Any]:
-    """Return the values of the columns in `held`, omitting those longer than OLD_BYTES."""
+def old_values(shown: Iterable[tuple[str, Any]], written: Container[str]) -> dict[str, Any]:
+    """Return the values of the columns in `written`, omitting those longer than OLD_BYTES."""
     values = {}
     for name, value in shown:
         kind = type(value)
-        if name in held and not (kind in _SIZED and len(value) > OLD_BYTES):
+        if name in written and not (kind in _SIZED and len(value) > OLD_BYTES):
             values[name] = value if kind in _PLAIN_TYPES else presentable(value)
     return values
 

@@ -195,6 +195,7 @@ class Table:
         return StoredRow(key_bytes, state, reason, self._row(key_bytes, state) if reason is None else None)
 
     def _row(self, key_bytes: bytes, state: RowState) -> Row | None:
+        """Read a row's values from the table, or return None if it is deleted or missing there."""
         if not state.exists:
             return None
         key = key_of(key_bytes)
@@ -258,8 +259,8 @@ def held_tables(tx: Tx) -> dict[str, int]:
 
 def event_counts(tx: Tx) -> tuple[int, int]:
     """Return the number of logged events and how many of them are held."""
-    waiting = tx.execute("SELECT coalesce(sum(events), 0) FROM meshnode_held").fetchone()[0]
-    return log_event_counts.total(tx), int(waiting)
+    held = tx.execute("SELECT coalesce(sum(events), 0) FROM meshnode_held").fetchone()[0]
+    return log_event_counts.total(tx), int(held)
 
 
 def last_change(tx: Tx) -> int:

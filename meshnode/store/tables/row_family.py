@@ -1,4 +1,9 @@
-"""Find the parents and children of adopted rows, live or deleted, which resolving a conflict may bring back."""
+"""Find the parents and children of adopted rows, live or deleted, which resolving a conflict may bring back.
+
+A row is identified by its table number and encoded key. A *changeset* is the events that were captured and signed
+together, so it holds all of a cascading delete. A *token* is the hidden last part of a key, which tells apart rows that
+two devices gave the same id.
+"""
 
 from __future__ import annotations
 
@@ -39,18 +44,20 @@ class RowFamily:
         self._numbers = TableNumbers()
         self._views: dict[int, queries.Table] = {}
         self._searched: set[tuple[bytes, int]] = set()  # changesets, and the times around which they were read
-        self._read: set[int] = set()  # log positions
+        self._indexed_positions: set[int] = set()  # log positions
         self._deleted_children: dict[tuple[bytes, RowId], list[tuple[RowId, Rank]]] = defaultdict(list)
 
     def last_values(self, row: RowId) -> dict[str, Any]:
         """Return a live or deleted row with its key. Raises NotFoundError if its table is gone."""
-        key, view = queries.key_of(row[1]), self._view(row[0])
+        table_no, key_bytes = row
+        key = queries.key_of(key_bytes)
+        view = self._view(table_no)
         found = view.find(key) if view.destination.resolves(key) else None
         cells = {}
-        if found is None or found.row is None or found.state.tombstone is not None:
+        if found is None or found.row is None or found.state.tombstone is not None:  # the table may lack some values
             cells = whole_rows.undeleted(event for _, event in event_log.of_row(self._tx, *row))
-        if found is not None and (live := found.row) is not None:  # its cells may have left the log
-            cells.update({name: each for name, each in live.columns.items() if name not in live.cleared})
+        if found is not None and found.row is not None:  # the log may lack some, after an eviction
+            cells.update({name: each for name, each in found.row.columns.items() if name not in found.row.cleared})
         return {**cells, **key}
 
     def parents(self, row: RowId, cells: Mapping[str, Any] | None = None) -> Iterator[tuple[ForeignKey, RowId]]:
@@ -59,23 +66,29 @@ class RowFamily:
             yield reference, rows[0]
 
     def children(self, parents: Collection[RowId]) -> Iterator[RowId]:
-        """Yield the live rows that hold the key of one of these. This scans each table that may refer to them."""
-        by_table = pending_rows.by_table(parents)
+        """Yield the live rows that refer to one of these. This scans each table that may refer to them."""
+        parent_keys = pending_rows.by_table(parents)
         for table_no, references in self._references.items():
-            for reference, no in (each for each in references if each[1] in by_table):
-                table = self._view(table_no).destination
-                if not set(reference.columns) <= {*table.columns, *table.key_names}:
-                    continue  # a local or generated column
-                wanted = {tuple(map(queries.key_of(key).get, reference.parent_columns)) for key in by_table[no]}
-                names = [each.name for each in table.key]
-                columns = ", ".join(map(quote, [*names, *reference.columns]))
-                rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
-                for row in [each for each in rows if tuple(each[len(names) :]) in wanted]:
-                    yield table_no, cbor.encode(dict(zip(names, row, strict=False)))
+            for reference, parent_no in references:
+                if parent_no in parent_keys:
+                    yield from self._referring_rows(table_no, reference, parent_keys[parent_no])
+
+    def _referring_rows(self, table_no: int, reference: ForeignKey, parent_keys: Iterable[bytes]) -> list[RowId]:
+        """Return a table's live rows in which this foreign key names one of the encoded parent keys."""
+        table = self._view(table_no).destination
+        if not set(reference.columns) <= {*table.columns, *table.key_names}:
+            return []  # a local or generated column, which the store lacks
+        wanted = {tuple(map(queries.key_of(key).get, reference.parent_columns)) for key in parent_keys}
+        key_names = [each.name for each in table.key]
+        columns = ", ".join(map(quote, [*key_names, *reference.columns]))
+        rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
+        matching = (row for row in rows if tuple(row[len(key_names) :]) in wanted)
+        return [(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
 
     def deleted_with(self, row: RowId, delete: Rank) -> list[RowId]:
         """Return the descendants that were deleted together with a row, and not again since. Parents come first."""
-        found, todo = {row: None}, [(row, delete)]
+        found = {row: None}  # an ordered set
+        todo = [(row, delete)]
         while todo:
             children = [each for each in self._children_deleted_with(*todo.pop()) if each[0] not in found]
             found.update((child, None) for child, _ in children)
@@ -88,12 +101,13 @@ class RowFamily:
         todo = list(found)
         while todo:
             possible = {each for _, parents in self._possible_parents(todo.pop(), {}) for each in parents} - found
-            deleted = [*filter(self._is_gone, possible)]
+            deleted = [*filter(self._is_deleted, possible)]
             found.update(deleted)
             todo += deleted
         for row in [each for each in found if each[0] in self._parent_tables]:
             for _, event in event_log.of_row(self._tx, *row):
-                found.update(self.deleted_with(row, event.rank) if event.columns is None else ())
+                if event.columns is None:
+                    found.update(self.deleted_with(row, event.rank))
         return found
 
     def _view(self, table_no: int) -> queries.Table:
@@ -102,7 +116,7 @@ class RowFamily:
             self._views[table_no] = queries.Table(self._tx, entry.schema, entry.name)
         return self._views[table_no]
 
-    def _is_gone(self, row: RowId) -> bool:
+    def _is_deleted(self, row: RowId) -> bool:
         """Return whether a row is deleted, or is only what an edit has left of it."""
         state = row_states.get(self._tx, *row)
         columns = (each.name for each in self._definitions[row[0]].columns if not is_internal(each.name))
@@ -114,12 +128,12 @@ class RowFamily:
         mark = mark_of(site, hlc)
         if mark is None or row[0] not in self._parent_tables:
             return []
-        if (mark.changeset, hlc.physical) not in self._searched and self._search(site, hlc.physical):
+        if (mark.changeset, hlc.physical) not in self._searched and self._index_deletes(site, hlc.physical):
             self._searched.add((mark.changeset, hlc.physical))
         children = self._deleted_children[mark.changeset, row]
         return [each for each in children if abs(hlc_of_rank(each[1]).physical - hlc.physical) <= _TOGETHER_MS]
 
-    def _search(self, site: bytes, at_ms: int) -> bool:
+    def _index_deletes(self, site: bytes, at_ms: int) -> bool:
         """Index by parent the rows that a site deleted around a time. Return False if there are too many."""
         site_no = SiteNumbers().find(self._tx, site)
         limit = -1 if self._thorough else _QUICK_EVENTS + 1
@@ -129,12 +143,12 @@ class RowFamily:
             self.skipped += 1
             return False
         for position, table_no in found:
-            if position in self._read or not self._references.get(table_no):
+            if position in self._indexed_positions or not self._references.get(table_no):
                 continue
-            self._read.add(position)
+            self._indexed_positions.add(position)
             event = event_log.read_row(self._tx, position)
             if event is None or event.columns is not None or (mark := mark_of(site, event.hlc)) is None:
-                continue
+                continue  # not a delete within a changeset
             child = (table_no, cbor.encode(event.key))
             if (state := row_states.get(self._tx, *child)) and state.tombstone == event.rank:
                 for _, parent in self.parents(child):
@@ -177,19 +191,20 @@ def _parent_keys(
 ) -> list[bytes]:
     """Return the keys of the rows that a foreign key can name. The one whose token it names comes first."""
     if set(reference.parent_columns) != {each.name for each in table.key if not is_internal(each.name)}:
-        return []
+        return []  # it refers to something other than the primary key
     wanted: list[Any] = [child.get(name) for name in reference.columns]
     keys = []
     for values in (wanted, _as_integers(wanted)):
         if not all(type(value) in (int, str, bytes) for value in values):
             continue
         key = dict(zip(reference.parent_columns, values, strict=True))
-        if not is_internal(column := table.key[-1].name):  # the parent's key has no token
+        token_column = table.key[-1].name
+        if not is_internal(token_column):  # the parent's key has no token
             keys += list(row_states.load(tx, table_no, [cbor.encode(key)]))
             continue
         for token, _ in token_keys.rows_with_key(tx, table_no, key):
             is_named = child.get(parent_name(reference.columns)) == cbor.encode([*values, token])
-            keys.insert(0 if is_named else len(keys), cbor.encode({**key, column: token}))
+            keys.insert(0 if is_named else len(keys), cbor.encode({**key, token_column: token}))
     return keys
 
 

@@ -33,26 +33,25 @@ _ONE_RUN: Final = "one_run_{}"  # meta key, per table number: a rank from that r
 
 
 def sole_run(tx: Tx, table_no: int) -> Rank:
-    """Return the rank of any of a table's events if each simply follows the same author's last, or else b"".
+    """Return the rank of one of a table's events if they all form one *run*, or else b"".
 
-    That is so if all are from one period of one author and make no claims. Such a table cannot have conflicts, so no
-    row needs looking at, which keeps an import and a first catch-up fast.
+    In a run, one author wrote every event within one ancestry period, and each includes all before it. Such a table
+    cannot have conflicts, so no row needs looking at, which keeps an import and a first catch-up fast.
     """
     found = meta.read(tx, _ONE_RUN.format(table_no))
     return found if isinstance(found, bytes) else b""
 
 
 def set_sole_run(tx: Tx, table_no: int, rank: Rank) -> None:
+    """Record an event's rank while all of a table's events are one author's unbroken series, and b"" afterwards."""
     meta.write(tx, _ONE_RUN.format(table_no), rank)
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, set[Rank]]:
     """Return the entries of those of these rows that have one."""
-    if (
-        len(keys) > 1
-        and not tx.execute("SELECT 1 FROM meshnode_heads WHERE table_no = ? LIMIT 1", (table_no,)).fetchall()
-    ):
-        return {}
+    any_entry = "SELECT 1 FROM meshnode_heads WHERE table_no = ? LIMIT 1"
+    if len(keys) > 1 and not tx.execute(any_entry, (table_no,)).fetchall():
+        return {}  # the usual case, found with one lookup
     found = {}
     for chunk in chunks(keys):
         marks = ",".join("?" * len(chunk))
@@ -140,8 +139,9 @@ class HeadReader:
 
     def claims(self, rank: Rank, cell: bytes | None) -> Claims | None:
         """Return the claims of an event with this ancestry cell, or None if it has no ancestry."""
-        if cell is None:
+        if cell is None:  # by default, it includes its author's writes since the start of the period
             start = self._periods.start(rank)
             return None if start is None else {None: Claim(start)}
-        claims, aliases = ancestry.decode_untrusted(cell), self._table.aliases
+        claims = ancestry.decode_untrusted(cell)
+        aliases = self._table.aliases
         return {name and aliases.get(name, name): each for name, each in claims.items()} if aliases else claims

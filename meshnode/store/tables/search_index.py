@@ -79,6 +79,10 @@ def _drop(tx: Tx, table: ReplicatedTable) -> None:
 
 
 def _create(tx: Tx, table: ReplicatedTable, columns: Sequence[str]) -> None:
+    """Create the index and the table that numbers the keys, fill both, and add the triggers that maintain them.
+
+    The inner functions build SQL for a trigger's `row`, which is "old" or "new".
+    """
     index, keys = quote(_index_name(table.text)), quote(_KEYS + table.text)
     key = [quote(column.name) for column in table.key]
     texts = list(map(quote, columns))

@@ -26,7 +26,8 @@ def record(tx: Tx, row: RowId, first_ms: int, last_ms: int) -> None:
         return
     periods = sorted({*_periods(tx, row), (first_ms, last_ms)})
     if len(periods) > PERIODS_PER_ROW:
-        periods[:2] = [(periods[0][0], max(periods[0][1], periods[1][1]))]
+        (start, end), (_, next_end) = periods[:2]
+        periods[:2] = [(start, max(end, next_end))]  # join the oldest two
     meta.write(tx, _name(row), b"".join(_PERIOD.pack(*each) for each in periods))
 
 

@@ -60,7 +60,7 @@ class MergedRow(msgspec.Struct, gc=False):
     lost: tuple[str, ...] = ()  # columns whose winning event was needed but is no longer in the log
 
     @property
-    def row(self) -> bytes:
+    def version(self) -> bytes:
         """This version of the row. A trigger that rejected it may accept a later version in the same job."""
         return self.key_bytes + self.fold.state.pack()
 
@@ -95,7 +95,7 @@ class TableWriter:
         updates: dict[tuple[str, ...], list[tuple[MergedRow, Parameters]]] = {}
         for write in writes:
             fold = write.fold
-            if self._barred and self._is_barred(write):
+            if self._barred and self._withhold_if_barred(write):
                 continue
             if not fold.state.exists:
                 if fold.tombstone_moved or write.reason_before is not None:
@@ -111,12 +111,14 @@ class TableWriter:
             inserts.extend(self._update(names, group))
         self._insert(inserts)
 
-    def _is_barred(self, write: MergedRow) -> bool:
-        """Withhold a row that caused a rollback. If removing it also caused one, leave its old values in place.
+    def _withhold_if_barred(self, write: MergedRow) -> bool:
+        """Withhold a row whose trigger rolled back an earlier attempt at this job. Return whether it was withheld.
 
-        After too many rollbacks, the table's other rows in the batch are withheld too, until they can be retried.
+        If removing the row caused a second rollback, its old values stay. After too many rollbacks, the table's other
+        rows in the batch are withheld too, until they can be retried.
         """
-        row_rollbacks, table_rollbacks = (self._barred.get((self._table.no, which), 0) for which in (write.row, None))
+        row_rollbacks = self._barred.get((self._table.no, write.version), 0)
+        table_rollbacks = self._barred.get((self._table.no, None), 0)
         if not row_rollbacks and not table_rollbacks:
             return False
         write.reason = _ROLLED_BACK if row_rollbacks else Cause.UNTRIED.value
@@ -208,7 +210,8 @@ class TableWriter:
         """Remove a withheld row's outdated values from the table."""
         if not self._row_exists(write):
             return
-        reason, write.reason = write.reason, None
+        reason = write.reason
+        write.reason = None  # `_run_each` sets it if a trigger refuses the delete too
         self._run_each(f"DELETE FROM {self._table.quoted} WHERE {self._where}", [(write, write.key)])  # noqa: S608
         write.reason = reason if write.reason is None else f"{reason}; its old values stay: {write.reason}"
 
@@ -223,19 +226,21 @@ class TableWriter:
 
     def _run_many(self, sql: str, group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
         """Use `executemany` for speed, resuming after each rejected row."""
-        changed = taken = 0
-        feed = iter([values for _, values in group])
-        while taken < len(group):
+        changed = consumed = 0
+        remaining = iter([values for _, values in group])
+        while consumed < len(group):
             try:
-                changed += self._tx.executemany(sql, feed).rowcount
+                changed += self._tx.executemany(sql, remaining).rowcount
                 break
             except self._error as error:
-                before, taken = taken, len(group) - length_hint(feed)
-                # The last row consumed is the one that failed. If none was consumed, the statement itself failed.
-                for write, _ in group[taken - 1 : taken] if taken > before else group[before:]:
-                    self._withhold(write, error)
-                if taken == before:
+                before = consumed
+                consumed = len(group) - length_hint(remaining)
+                if consumed == before:  # the statement itself failed, before it took a row
+                    for write, _ in group[before:]:
+                        self._withhold(write, error)
                     break
+                failed, _ = group[consumed - 1]
+                self._withhold(failed, error)
         return [] if changed == len(group) else [write for write, _ in group if write.reason is None]
 
     def _run_each(self, sql: str, group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
@@ -263,7 +268,7 @@ class TableWriter:
         if not is_row_level(error):
             raise error
         if not self._tx.active:
-            raise TransactionLostError(self._table.no, write.row, error) from error
+            raise TransactionLostError(self._table.no, write.version, error) from error
         write.reason = str(error)[:REASON_CHARACTERS]
 
 

@@ -43,7 +43,7 @@ def rows_with_id(tx: Tx, table_no: int, column: str, row_id: int) -> list[tuple[
 
 def rows_with_key(tx: Tx, table_no: int, key: Mapping[str, KeyValue]) -> list[tuple[int, RowState]]:
     """Return the token and state of every row that has had a plain key: live rows first, and older before younger."""
-    prefix = cbor.encode({**key, token_column(key): 0})[:-1]
+    prefix = cbor.encode({**key, token_column(key): 0})[:-1]  # the token is encoded last, and 0 takes one byte
     found = tx.execute(
         "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key > ? AND key < ?",
         (table_no, prefix, prefix + b"\x40"),  # the encodings of integers start below 0x40
@@ -65,10 +65,13 @@ def complete_key(
     if not table.has_token or key.keys() != {column.name for column in table.key[:-1]}:
         return key
     if not all(_is_id(each) or (len(key) > 1 and type(each) in (str, bytes)) for each in key.values()):
-        return key
-    rows = rows_with_key(tx, table.no, key)
-    known = rows and (rows[0][1].exists or new_token is None)
-    return {**key, table.key[-1].name: rows[0][0] if known else new_token or 0}
+        return key  # invalid, which the caller reports
+    token = new_token or 0
+    if rows := rows_with_key(tx, table.no, key):
+        known_token, state = rows[0]
+        if state.exists or new_token is None:
+            token = known_token
+    return {**key, table.key[-1].name: token}
 
 
 def _is_id(value: object) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from meshnode.model.conflict import Side, WrittenValue
+from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK, Side, WrittenValue
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import with_lost_values
@@ -13,9 +13,6 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import renames
-
-_SITE = slice(16, 32)
-_EVENT_ID = slice(32, 64)
 
 
 def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Cell]:
@@ -36,7 +33,7 @@ def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> S
     """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it."""
     if side.kept:
         return side
-    if side.cells is not None:
+    if side.cells is not None:  # several writes against a delete, with a rank for each cell
         cells = lookup_values(tx, sites, side.cells)
         return Side(side.rank, cells) if len(cells) == len(side.cells) else side
     event = lookup_event(tx, sites, side.rank)
@@ -77,11 +74,11 @@ def waiting_events(tx: Tx, sites: SiteNumbers, table_no: int, key: bytes) -> lis
 
 def lookup_event(tx: Tx, sites: SiteNumbers, rank: Rank) -> Event | None:
     """Return the event with this rank, or None if it is not in the log."""
-    site_no = sites.find(tx, rank[_SITE])
+    site_no = sites.find(tx, rank[SITE_OF_RANK])
     if site_no is None:
         return None
-    for _, data in event_log.find(tx, site_no, hlc_of_rank(rank), rank[_EVENT_ID]):
+    for _, data in event_log.find(tx, site_no, hlc_of_rank(rank), rank[EVENT_ID_OF_RANK]):
         event = event_log.parse(data)
-        if event.event_id == rank[_EVENT_ID]:
+        if event.event_id == rank[EVENT_ID_OF_RANK]:
             return event
     return None

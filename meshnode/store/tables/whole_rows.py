@@ -5,7 +5,7 @@ only that column. An application must not be shown this *remainder*, but it must
 
 Both are upserts after a delete, so the events do not say which is which. A row counts as inserted again if the device
 that deleted it wrote it, or if it has every column that its writer knew. A device that inserts over another's delete
-therefore signs a delete of its own first. For older releases, which do not, `_is_insert` estimates the columns.
+therefore signs a delete of its own first. For older releases, which do not, `_looks_inserted` makes an estimate.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class WholeRows:
         """Return whether the row exists, but only as the remainder of an edit."""
         if not state.exists or is_whole(state, self._table.columns):
             return False
-        if state.upsert == COPIED_INCOMPLETE:
+        if state.upsert == COPIED_INCOMPLETE:  # an attached app's copy has no log, only the node's verdict
             return True
         return not self._is_insert(key, state) and self.first_insert(key, state) is None
 
@@ -94,7 +94,7 @@ class WholeRows:
         return None
 
     def _is_insert(self, key: bytes, state: RowState) -> bool:
-        """Return whether the state is a whole row for the device that wrote it last."""
+        """Return whether the state has all the columns that its last writer's table had."""
         entry, write = self._entry, state.upsert
         assert write is not None
         if is_whole(state, self._table.columns):
@@ -102,15 +102,22 @@ class WholeRows:
         definition = schema_records.definition_by(self._tx, write[SITE_OF_RANK], entry.schema, entry.name)
         if definition is not None and not definition.removed and definition.issued < hlc_of_rank(write):
             return is_whole(state, self._local_names(column.name for column in definition.columns))
-        # The writer's columns at the time are unknown, and an older release signs no delete before an insert.
+        return self._looks_inserted(key, state, has_definition=definition is not None)
+
+    def _looks_inserted(self, key: bytes, state: RowState, *, has_definition: bool) -> bool:
+        """Estimate whether a deleted row was inserted again, when its writer's columns at the time are unknown.
+
+        A conflict with the delete speaks against that, since it shows a write that had not seen the delete.
+        """
         if any(is_whole(state, columns) for columns in self._examples):
-            return True
-        # As if they were added later.
+            return True  # it is as complete as some row that was never deleted
+        # ADD COLUMN appends, so a writer with an older schema would have set exactly the first columns.
         lacks_last_columns = state.columns.keys() == set(islice(self._table.columns, len(state.columns) or 1))
-        if definition is None and lacks_last_columns and not has_delete_conflict(self._tx, self._table.no, key):
+        if not has_definition and lacks_last_columns and not has_delete_conflict(self._tx, self._table.no, key):
             return True
-        before = self._columns_before_delete(key, state)
-        return is_whole(state, before) if before else not has_delete_conflict(self._tx, self._table.no, key)
+        if before := self._columns_before_delete(key, state):
+            return is_whole(state, before)
+        return not has_delete_conflict(self._tx, self._table.no, key)
 
     @cached_property
     def _examples(self) -> set[frozenset[str]]:
@@ -158,7 +165,9 @@ def undeleted(events: Iterable[Event], table: ReplicatedTable | None = None) -> 
     deleter = None
     for event in events:
         if event.columns is None:
-            deleted, live, deleter = {**deleted, **live}, {}, event.site
+            deleted.update(live)
+            live = {}
+            deleter = event.site
             continue
         if event.site == deleter:  # it has seen its delete, so this is a new row
             deleted = {}

@@ -97,7 +97,7 @@ def test_backlog_matches_a_full_count_of_the_log(tmp_path: Path, seed: int, monk
 
 
 def _open(stream: Stream, at: Outbound) -> Callable[[Tx], tuple[int, int]]:
-    return lambda tx: backlog.events_open(tx, stream, at, lambda _schema, table: table != "u", 0)
+    return lambda tx: backlog.count_undelivered(tx, stream, at, lambda _schema, table: table != "u", 0)
 
 
 def test_migration_counts_existing_events_once(tmp_path: Path) -> None:
