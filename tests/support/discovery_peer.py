@@ -44,7 +44,7 @@ class DiscoveryPeer:
         members = [site_key(who) for who in options["members"]]
         self.keys = {member.site: member.public_key for member in members}
         self.plan = DialPlan(self.key.site, random.random)
-        self.plan.members(self.keys, self.now())
+        self.plan.set_members(self.keys, self.now())
         self.endpoint: Endpoint
         self.dialer = Dialer(self.plan, self.dial, now=self.now, on_worked=self.worked, on_failed=self.failed)
 
@@ -85,11 +85,11 @@ class DiscoveryPeer:
         if sighting.verified:
             say("sighting", site=sighting.site.hex(), addresses=list(sighting.addresses))
             addresses = [Address(host, sighting.port) for host in sighting.addresses]
-            self.plan.seen(sighting.site, sighting.boot, addresses, self.now())
+            self.plan.record_announcement(sighting.site, sighting.boot, addresses, self.now())
             self.dialer.wake()
 
     def gone(self, site: bytes) -> None:
-        self.plan.gone(site)
+        self.plan.forget_announcement(site)
         say("gone", site=site.hex())
 
     def network(self) -> None:

@@ -38,7 +38,7 @@ class SyncInviteStore:
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
         def look(tx: Tx) -> bool:
             invite = invite_store.get(tx, invite_id)
-            return invite is None or not invite.asks(self.device.time.wall_ms())
+            return invite is None or not invite.awaits_approval(self.device.time.wall_ms())
 
         rung = self._changed.listen()
         if self.device.run(look):

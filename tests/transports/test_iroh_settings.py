@@ -130,7 +130,7 @@ def test_peers_accepts_iroh_ids_and_a_host_named_iroh():
 
 
 def test_an_invite_without_iroh_keeps_the_released_format():
-    fields = cbor.decode_untrusted(invite_format._checked(INVITE.text().removeprefix(invite_format.PREFIX)))
+    fields = cbor.decode_untrusted(invite_format._decode_checked(INVITE.text().removeprefix(invite_format.PREFIX)))
     assert fields["v"] == 1
     assert fields.keys() == {"v", "mesh", "site", "founder", "secret", "addrs", "expires"}
 

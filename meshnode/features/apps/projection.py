@@ -41,8 +41,8 @@ class CopyPosition(msgspec.Struct, frozen=True, kw_only=True):
     erasing: bool = False  # the node erased a row, and only a snapshot reveals which one
     shapes: list[TableShape] = []
 
-    def lost(self) -> CopyPosition:
-        """Return this attachment with its position reset, which requests a snapshot."""
+    def without_position(self) -> CopyPosition:
+        """Return a copy with the position reset, which makes the node send a snapshot."""
         return msgspec.structs.replace(self, epoch="", seq=0)
 
 
@@ -61,7 +61,7 @@ class Projection:
             self._database.close()
             raise
         self._stored = self.at
-        self._sweep: SnapshotPruner | None = None
+        self._pruner: SnapshotPruner | None = None
 
     def apply(self, page: ProjectionPage) -> bool:
         """Apply a page atomically. Return False if the caller must resubscribe from `at`.
@@ -74,7 +74,7 @@ class Projection:
             self.at = msgspec.structs.replace(self.at, seq=page.seq)
             return True
         ends_erasure = self.at.erasing and page.rows in ("last", "all")
-        pruner = self._sweep
+        pruner = self._pruner
         try:
             with self._database.transaction() as tx:
                 position, pruner = self._apply_page(tx, page)
@@ -82,9 +82,9 @@ class Projection:
                 meta.write(tx, meta.SITE, bytes.fromhex(position.site))
                 meta.write(tx, _NAME, msgspec.json.encode(position))
         except BaseException:
-            self._sweep = None
+            self._pruner = None
             raise
-        self.at, self._stored, self._sweep = position, position, pruner
+        self.at, self._stored, self._pruner = position, position, pruner
         if ends_erasure:
             self._erase()
         # Without an epoch the position is unknown, which is expected only in the middle of a snapshot.
@@ -113,21 +113,23 @@ class Projection:
         begins_snapshot = page.rows in ("first", "all")
         position, known = self.at, {each.name: each for each in self.at.shapes}
         # A new snapshot is needed if the page is from another node, or continues one whose start was not seen.
-        needs_snapshot = position.site not in ("", page.site) or (self._sweep is None and page.rows in ("more", "last"))
+        needs_snapshot = position.site not in ("", page.site) or (
+            self._pruner is None and page.rows in ("more", "last")
+        )
         if page.tables is not None:
             needs_snapshot = projection_tables.sync_tables(tx, known, page.tables) or needs_snapshot
             known.update({each.name: each for each in page.tables})
         position = msgspec.structs.replace(position, mesh=page.mesh, site=page.site, shapes=list(known.values()))
         if needs_snapshot and not begins_snapshot:
-            return position.lost(), None
+            return position.without_position(), None
         feed = Feed(tx)
         if not page.rows:
             forgot = _apply_changes(tx, feed, page)
             feed.end()
             if forgot:  # the change does not name the erased row, so only a snapshot can show which it was
-                return msgspec.structs.replace(position.lost(), erasing=True), None
+                return msgspec.structs.replace(position.without_position(), erasing=True), None
             return msgspec.structs.replace(position, epoch=page.epoch, seq=page.seq), None
-        pruner = SnapshotPruner() if begins_snapshot or self._sweep is None else self._sweep
+        pruner = SnapshotPruner() if begins_snapshot or self._pruner is None else self._pruner
         return self._apply_snapshot(tx, feed, page, position, pruner)
 
     def _apply_snapshot(
@@ -141,10 +143,10 @@ class Projection:
         for name, group in groupby(page.changes, lambda each: each.change.table):
             rows, incoming = Rows(tx, name), [IncomingChange.of(each) for each in group]
             pruner.rows(tx, removal_feed, name, rows, incoming)
-            rows.compare(feed, incoming)
+            rows.write_differences(feed, incoming)
         if page.rows in ("first", "more"):
             feed.end()
-            return position.lost(), pruner
+            return position.without_position(), pruner
         pruner.end(tx, removal_feed, [each.name for each in position.shapes])
         if position.erasing:
             for _, table in queries.registered_tables(tx):
@@ -199,4 +201,6 @@ def _load_attachment(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Call
         raise ConfigError(f"{file.path} is a copy of schema {found.schema!r}; attach another file for {schema_name!r}")
     # A table that the app has dropped or altered must be recreated and filled from a snapshot.
     intact = [each for each in found.shapes if projection_tables.is_intact(tx, each.name)]
-    return found if len(intact) == len(found.shapes) else msgspec.structs.replace(found.lost(), shapes=intact)
+    return (
+        found if len(intact) == len(found.shapes) else msgspec.structs.replace(found.without_position(), shapes=intact)
+    )

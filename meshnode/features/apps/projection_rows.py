@@ -120,30 +120,30 @@ class Rows:
             saved.append((self.number, key_bytes, state.pack(), None))
         row_states.save(self._tx, saved)
 
-    def compare(self, feed: Feed, incoming: Sequence[IncomingChange]) -> None:
+    def write_differences(self, feed: Feed, incoming: Sequence[IncomingChange]) -> None:
         """Write the snapshot rows that differ from the stored ones, and record the differences."""
         incoming = [each for each in incoming if self._table.destination.resolves(each.change.key)]
         known = row_states.load(self._tx, self.number, [each.key_bytes for each in incoming])
         updates = []
         for each in incoming:
             state, _ = known.get(each.key_bytes, (None, None))
-            was = None if state is None or not state.exists else self._table.get(each.change.key)
-            if state is not None and _same(was, each.row):
+            before = None if state is None or not state.exists else self._table.get(each.change.key)
+            if state is not None and _same(before, each.row):
                 continue
             updates.append(each)
             if each.row is not None:
-                feed.add(self.number, _difference(each, was, each.row))
-            elif was is not None:
-                feed.add(self.number, _gone(each.change.op, was))
+                feed.add(self.number, _difference(each, before, each.row))
+            elif before is not None:
+                feed.add(self.number, _removal(each.change.op, before))
         self.write(updates)
 
     def remove(self, feed: Feed, key_bytes: bytes) -> None:
         """Remove a row that is unknown to the node."""
         key = queries.key_of(key_bytes)
-        was = self._table.get(key) if self._table.destination.resolves(key) else None
-        if was is not None:
+        before = self._table.get(key) if self._table.destination.resolves(key) else None
+        if before is not None:
             self._tx.execute(self._delete, [key[name] for name in self._keys])
-            feed.add(self.number, _gone(changes.DELETE, was))
+            feed.add(self.number, _removal(changes.DELETE, before))
         row_states.remove(self._tx, self.number, [key_bytes])
 
 
@@ -199,11 +199,11 @@ def _state_of(row: RowView) -> RowState:
     return RowState(COPIED_WHOLE if row.cleared else None, rank, written)
 
 
-def _same(was: queries.Row | None, row: RowView | None) -> bool:
-    if was is None or row is None:
-        return was is None and row is None
-    same_state = (set(was.cleared), was.incomplete) == (set(row.cleared), row.incomplete)
-    return same_state and _with_types(was.columns) == _with_types(row.columns)
+def _same(before: queries.Row | None, row: RowView | None) -> bool:
+    if before is None or row is None:
+        return before is None and row is None
+    same_state = (set(before.cleared), before.incomplete) == (set(row.cleared), row.incomplete)
+    return same_state and _with_types(before.columns) == _with_types(row.columns)
 
 
 def _with_types(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:
@@ -211,25 +211,26 @@ def _with_types(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:
     return {name: (type(value), value) for name, value in columns.items()}
 
 
-def _difference(incoming: IncomingChange, was: queries.Row | None, row: RowView) -> RowEffect:
+def _difference(incoming: IncomingChange, before: queries.Row | None, row: RowView) -> RowEffect:
     """Return the change from the row that the copy had to the node's row, without an author or a time."""
-    old = {} if was is None else was.columns
+    old = {} if before is None else before.columns
     typed_new, typed_old = _with_types(row.columns), _with_types(old)
     updates = {name for name in typed_new if typed_new[name] != typed_old.get(name)}
     return RowEffect(
         incoming.change.op,
         incoming.key_bytes,
         {name: row.columns[name] for name in row.columns if name in updates and name not in row.cleared},
-        [name for name in row.cleared if was is None or name not in was.cleared],
+        [name for name in row.cleared if before is None or name not in before.cleared],
         b"",
         0,
         0,
         incoming.change.partial,
-        unmaterialized=tuple(name for name in row.unmaterialized if was is None or name in old),
+        unmaterialized=tuple(name for name in row.unmaterialized if before is None or name in old),
         old=previous_values.old_values(old.items(), updates | (old.keys() - row.columns.keys())),
     )
 
 
-def _gone(op: str, was: queries.Row) -> RowEffect:
-    old = previous_values.old_values(was.columns.items(), frozenset(was.columns))
-    return RowEffect(op, was.key_bytes, {}, [], b"", 0, 0, gone=op not in changes.HIDES, old=old)
+def _removal(op: str, before: queries.Row) -> RowEffect:
+    """Return the change that removes a row from the copy, with its old values but without an author or a time."""
+    old = previous_values.old_values(before.columns.items(), frozenset(before.columns))
+    return RowEffect(op, before.key_bytes, {}, [], b"", 0, 0, gone=op not in changes.HIDES, old=old)

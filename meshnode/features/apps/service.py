@@ -37,6 +37,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import catalog, queries
 from meshnode.store.tables.definition import Column, ReplicatedTable
 
+# The label of a snapshot's page, by whether it is the first and whether it is the last.
 _PARTS: Final = {(True, True): "all", (True, False): "first", (False, False): "more", (False, True): "last"}
 
 
@@ -49,13 +50,15 @@ class AppService:
         if self._runtime.closed:
             return
         given = _epoch(epoch)
-        at = await self._runtime.storage.read(lambda tx: _Position(_begin(tx, given, since)))
+        position = await self._runtime.storage.read(lambda tx: _Position(_begin(tx, given, since)))
         while not self._runtime.closed:
-            changed, before = self._runtime.storage.changed.listen(), at
-            page, at = await self._runtime.storage.read(lambda tx, at=at: _next_page(tx, named, at))  # type: ignore[misc]
+            changed, before = self._runtime.storage.changed.listen(), position
+            page, position = await self._runtime.storage.read(
+                lambda tx, position=position: _next_page(tx, named, position)
+            )  # type: ignore[misc]
             if page is not None:
                 yield page
-            if at.place == before.place:
+            if position.cursor == before.cursor:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
     async def write_schema(self, schema: str, writes: Sequence[RowWrite]) -> WrittenView:
@@ -113,7 +116,7 @@ class _Schema(NamedTuple):
 class _Position(NamedTuple):
     """An app's position in the change feed, and the table definitions last sent to it."""
 
-    place: change_cursor.ChangeCursor
+    cursor: change_cursor.ChangeCursor
     version: int = -1
     shapes: list[TableShape] | None = None
 
@@ -130,28 +133,28 @@ def _epoch(text: str) -> bytes:
         raise UsageError(f"invalid epoch {text[:40]!r}: expected hex digits") from error
 
 
-def _next_page(tx: Tx, schema: _Schema, at: _Position) -> tuple[ProjectionPage | None, _Position]:
+def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[ProjectionPage | None, _Position]:
     """Return the next page, or None if nothing changed, and the new position."""
-    place = at.place
-    is_snapshot = at.place.rows is not None or not change_cursor.is_retained(tx, at.place.seq)
-    found, next_place = change_cursor.read_next_page(tx, place, schema.has, CHANGE_PAGE)
+    cursor = position.cursor
+    is_snapshot = position.cursor.rows is not None or not change_cursor.is_retained(tx, position.cursor.seq)
+    found, next_cursor = change_cursor.read_next_page(tx, cursor, schema.has, CHANGE_PAGE)
     # A snapshot's changes carry their rows, but do not say which are incomplete.
     needs_rows = not is_snapshot or any(each.cleared for each in found)
     rows = row_queries.rows_of(tx, found) if needs_rows else [None] * len(found)
     # A column can gain a former name without a change to its SQL table.
     version = catalog.version_now(tx) + schema_records.generation(tx)
-    shapes = at.shapes if version == at.version else _shapes(tx, schema)
-    reached = _Position(next_place, version, shapes)
-    if next_place == place and shapes == at.shapes:
+    shapes = position.shapes if version == position.version else _shapes(tx, schema)
+    reached = _Position(next_cursor, version, shapes)
+    if next_cursor == cursor and shapes == position.shapes:
         return None, reached
     page = ProjectionPage(
         mesh=meta.read_bytes(tx, meta.MESH_ID).hex(),
         site=meta.read_bytes(tx, meta.SITE).hex(),
         epoch=epochs.current(tx).hex(),
-        seq=next_place.seq,
-        rows=_PARTS[place.rows is None, next_place.rows is None] if is_snapshot else "",  # type: ignore[arg-type]
-        current=next_place.rows is None and next_place.seq >= queries.last_change(tx),
-        tables=None if shapes == at.shapes else shapes,
+        seq=next_cursor.seq,
+        rows=_PARTS[cursor.rows is None, next_cursor.rows is None] if is_snapshot else "",  # type: ignore[arg-type]
+        current=next_cursor.rows is None and next_cursor.seq >= queries.last_change(tx),
+        tables=None if shapes == position.shapes else shapes,
         changes=[_projected(schema, change, row) for change, row in zip(found, rows, strict=True)],
     )
     return page, reached

@@ -126,6 +126,7 @@ def _snapshot_folder(home: Home) -> Path:
 
 
 def _read_back(path: Path, secret: bytes | None, progress: Progress) -> None:
+    """Read the whole backup again, which verifies it. Raises CodecError if it is damaged."""
     with path.open("rb") as stream:
         if sys.platform == "linux":  # read the medium, not the page cache
             os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

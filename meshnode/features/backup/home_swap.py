@@ -71,7 +71,8 @@ def swap_in(staged: Home, home: Home, databases: Mapping[Path, Path], *, force: 
         new = [(path, home.path / path.name) for path in reversed(state_files(staged)) if path.exists()]
         with ExitStack() as undo:
             kept = _move_aside(old, home.path.resolve() / home.incarnation_path.name, undo)
-            # The incarnation marks the home as in use, so that `up` cannot create a new mesh in it.
+            # The incarnation file, `new[0]`, goes first. It marks the home as in use, so that `up` cannot create a new
+            # mesh in it.
             for source, target in (new[0], *arriving, *new[1:]):
                 _rename(source, target, undo)
             undo.pop_all()

@@ -36,16 +36,17 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     none, of the store.
     """
     files = sorted(read_adopted_files(store), key=lambda file: not file.options.primary)
-    setting = setting if files else chosen or setting
-    target = _target(home, setting, "--database FILE" if not files else "")
+    if chosen and not files:
+        setting = chosen
+    target = _checked_target(home, setting, "--database FILE" if not files else "")
     if setting and target != home.path.resolve() / DATABASE:
         staged.change_setting("database", setting)
     placement, taken = Placement(target, {store.path: target}), {target}
     for file in files:
         is_first, copy = file is files[0], unpacked_path(staged, file)
-        is_redirected = is_first and bool(chosen) and _real(home, chosen) != _real(home, file.path)
+        is_redirected = is_first and bool(chosen) and _real_path(home, chosen) != _real_path(home, file.path)
         path = chosen if is_redirected else file.path
-        target = _target(home, path, "--database FILE" if is_first else "", needs_folder=copy.exists())
+        target = _checked_target(home, path, "--database FILE" if is_first else "", needs_folder=copy.exists())
         if target in taken:
             raise UsageError(f"two databases cannot both be restored as {target}: name another file with --database")
         taken.add(target)
@@ -66,14 +67,14 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     return placement
 
 
-def _real(home: Home, setting: str) -> Path:
+def _real_path(home: Home, setting: str) -> Path:
     """Return the absolute path, without symbolic links, that a `database` setting stands for in this home."""
     return Path(os.path.realpath(Home(home.path, Config(database=setting)).database_path))
 
 
-def _target(home: Home, setting: str, flag: str, *, needs_folder: bool = True) -> Path:
+def _checked_target(home: Home, setting: str, flag: str, *, needs_folder: bool = True) -> Path:
     """Return the path at which to restore a database. Raises UsageError if it cannot be put there."""
-    target, folder = _real(home, setting), home.path.resolve()
+    target, folder = _real_path(home, setting), home.path.resolve()
     alternative = f", or pass {flag}" if flag else ""
     if target.is_dir() or target in (folder, *(folder / each.name for each in (*state_files(home), home.lock_path))):
         raise UsageError(f"the database cannot be restored as {target}: free that name{alternative}")

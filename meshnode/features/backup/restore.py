@@ -66,8 +66,9 @@ def restore(
         if not (force or dry_run):
             require_empty(home)  # before the long work
         archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
-        keys = secret if archive.kind == EXPORT else home.passphrase
-        staged = Home(scratch, passphrase=keys, encrypt=home.encrypt)
+        # An export has one passphrase for the file and its keys. In a backup, the keys keep their own.
+        key_passphrase = secret if archive.kind == EXPORT else home.passphrase
+        staged = Home(scratch, passphrase=key_passphrase, encrypt=home.encrypt)
         key, setting = unpack(staged, archive, path, progress)
         store = database_of(staged, key)  # before its setting changes
         events = _check(staged, store, progress)

@@ -95,14 +95,14 @@ class FutureData:
         staged = outbound_stream.read_staged(tx, stream, outbound)
         in_flight = {(resend_queue.kind_of(row.items), position) for row in staged for position in row.items.positions}
 
-        def settled(kind: int, position: int, cursor: int) -> bool:
+        def is_accepted(kind: int, position: int, cursor: int) -> bool:
             resent = (kind, position) in in_flight or resend_queue.contains(tx, stream, position, kind)
             return position <= cursor and not resent
 
         own_records = record_rows.positions(tx, (each.record_id for each in self.records if each.signer == self.site))
-        if any(settled(resend_queue.RECORD, position, outbound.record_cursor) for position in own_records):
+        if any(is_accepted(resend_queue.RECORD, position, outbound.record_cursor) for position in own_records):
             return True
         is_sent = TableFilter.read(tx, PeerFilter(peers.scope_of(tx, stream.peer)), self._now_ms)
         # A peer accepts the earliest event first.
         first = next((each for each in self.events(self.site) if is_sent(each.table_no, each.hlc.physical)), None)
-        return first is not None and settled(resend_queue.EVENT, first.position, outbound.cursor)
+        return first is not None and is_accepted(resend_queue.EVENT, first.position, outbound.cursor)

@@ -30,13 +30,13 @@ class ClockMonitor:
         self._retry_at = math.inf
         self._disagreed = False  # whether a peer's clock has differed from ours since the last reconnect
 
-    async def on_hello(self, greeted: PeerHello) -> None:
+    async def on_hello(self, peer_hello: PeerHello) -> None:
         """Recover if this hello allows it. The job is queued before the link can send future-dated events."""
-        context, peer = self._context, greeted.hello.site
-        self._disagreed |= abs(greeted.clock_offset_ms) >= CLOCK_OFFSET_NOTICE_MS
+        context, peer = self._context, peer_hello.hello.site
+        self._disagreed |= abs(peer_hello.clock_offset_ms) >= CLOCK_OFFSET_NOTICE_MS
 
         def recover(context: Context, tx: Tx) -> bool:
-            return recover_if_confirmed(context, tx, peer, greeted.hello.wall, greeted.holds_of_ours)
+            return recover_if_confirmed(context, tx, peer, peer_hello.hello.wall, peer_hello.holds_of_ours)
 
         try:
             if is_ahead(context) and await self._storage.transact(recover, peer):
@@ -50,10 +50,11 @@ class ClockMonitor:
         offset_ms, voids = self._wall_offset_ms(), self._context.membership.voids
         while True:
             await asyncio.sleep(POLL_S)
-            stepped = abs(self._wall_offset_ms() - offset_ms) >= CLOCK_OFFSET_NOTICE_MS
+            clock_was_set = abs(self._wall_offset_ms() - offset_ms) >= CLOCK_OFFSET_NOTICE_MS
             retry = self._context.membership.voids != voids or time.monotonic() >= self._retry_at
             offset_ms, voids = self._wall_offset_ms(), self._context.membership.voids
-            if (stepped and self._disagreed) or ((stepped or retry) and is_ahead(self._context)):
+            may_agree_now = clock_was_set and self._disagreed
+            if may_agree_now or ((clock_was_set or retry) and is_ahead(self._context)):
                 self._disagreed, self._retry_at = False, math.inf
                 await self._reconnect(None)  # peers report their time only when they connect
 

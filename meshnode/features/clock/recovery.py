@@ -43,7 +43,8 @@ def recover_if_confirmed(context: Context, tx: Tx, peer: bytes, peer_wall_ms: in
     `peer_holds` is the newest event of this device that the peer has accepted.
     """
     now_ms = context.env.wall_ms()
-    if not is_ahead(context) or now_ms < EARLIEST_PLAUSIBLE_MS or abs(peer_wall_ms - now_ms) >= CLOCK_OFFSET_NOTICE_MS:
+    is_confirmed = now_ms >= EARLIEST_PLAUSIBLE_MS and abs(peer_wall_ms - now_ms) < CLOCK_OFFSET_NOTICE_MS
+    if not (is_ahead(context) and is_confirmed):
         return False
     future = FutureData(tx, context.membership, now_ms)
     obstacle = future.obstacle(peer, peer_holds)
@@ -98,7 +99,10 @@ def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteK
 
 
 def _check_own_role(context: Context, future: FutureData, keys: dict[bytes, SiteKey]) -> None:
-    """Refuse to redate changes to before the role that allows them, where they would have no effect."""
+    """Raise MembershipError if another device promoted this one in a future-dated record.
+
+    Changes with corrected dates would precede that promotion, and so would have no effect.
+    """
     membership = context.membership
     harmless = (READER, membership.role_at(context.site, future.limit))
     for record in future.records:
@@ -145,16 +149,18 @@ def _reissue_records(
     for record in records:
         body = record.body
         assert isinstance(body, Vouch | Role | Retirement)
-        wall = clock_bounds.wall_time(tx, body.issued)
-        if wall is None or not EARLIEST_PLAUSIBLE_MS <= wall.physical <= now_ms:
-            wall = context.clock
+        real_time = clock_bounds.wall_time(tx, body.issued)
+        if real_time is None or not EARLIEST_PLAUSIBLE_MS <= real_time.physical <= now_ms:
+            real_time = context.clock
         signer = context.membership.by_site.get(record.signer)
-        promoted = [start for start in signer.role_starts if start <= limit] if signer else []
-        earliest = max(last, wall, *promoted, clock_bounds.highest(tx, ZERO, body.issued, limit))
+        role_starts = [start for start in signer.role_starts if start <= limit] if signer else []
+        # It must follow the previous record, its signer's current role, and all that was known when it was signed.
+        earliest = max(last, real_time, *role_starts, clock_bounds.highest(tx, ZERO, body.issued, limit))
         following = context.membership.skip_voids(record.signer, tick(earliest, 0))
         last = new_dates.setdefault((record.signer, body.issued), following)
         context.clock = max(context.clock, last)
         if isinstance(body, Retirement):
+            # It names other records by their hashes, which change when they are signed again.
             honours = tuple(sorted(new_ids.get(each, each) for each in body.honours))
             body = replace(body, cutoff=min(body.cutoff, last), honours=honours)
         data = seal_record(keys[record.signer], context.mesh_id, replace(body, issued=last))

@@ -14,8 +14,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.schema import alter, registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, RegistrationError
-from meshnode.features.definitions.compatibility import affinity, are_compatible, has_usable_key
-from meshnode.features.definitions.describe import definition_of
+from meshnode.features.definitions.compatibility import affinity, are_compatible, definition_of, has_usable_key
 from meshnode.limits import AUTOMATIC_CHANGES, AUTOMATIC_TABLES, PAYLOAD_COLUMNS, RENAMES_PER_TABLE
 from meshnode.model.policy import TableClass
 from meshnode.model.record import READER
@@ -73,6 +72,7 @@ class DefinitionFollower:
                 return
 
     def _is_wanted(self, entry: TableEntry, definitions: Sequence[TableDefinition]) -> bool:
+        """Return whether to follow a table's definitions: it replicates here, and no application manages its schema."""
         policy = self._context.policy
         raw = not entry.registered and any(each.raw for each in definitions)
         if entry.no in self._context.adopted or not policy.scope.contains(entry.schema, entry.name):
@@ -142,8 +142,11 @@ class DefinitionFollower:
             alter.rename_column(self._context, self._tx, entry, old, column.name)
         else:
             # A column that was dropped or renamed here must not come back.
-            had = self._origins.get(table.no, Origin()).columns | table.aliases.keys()
-            if not had.isdisjoint((column.name, *column.former_names)) or len(table.columns) >= PAYLOAD_COLUMNS:
+            former_columns = self._origins.get(table.no, Origin()).columns | table.aliases.keys()
+            if (
+                not former_columns.isdisjoint((column.name, *column.former_names))
+                or len(table.columns) >= PAYLOAD_COLUMNS
+            ):
                 return False
             alter.add_column(self._context, self._tx, entry, column.name, self._type_of(column))
         return True

@@ -1,4 +1,8 @@
-"""Run the exchange of table definitions whenever a definition, a table, the policy or the membership changes."""
+"""Keep this device's tables and its published definitions up to date (profile §21).
+
+An *exchange* applies the members' table definitions and publishes ours, in one transaction. It runs whenever a
+definition, a table, the policy or the membership changes.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +13,22 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.context import Context
+from meshnode.engine.members.history_cuts import announce_unmeasured_gaps
+from meshnode.engine.schema import column_renames, merge_rules
+from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CorruptStateError, MeshError
-from meshnode.features.definitions.exchange import exchange
+from meshnode.features.definitions.compatibility import definition_of
+from meshnode.features.definitions.follow import DefinitionFollower, Sources, read_sources
 from meshnode.home.config import Config
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import catalog
+from meshnode.store.tables import catalog, origins
+from meshnode.store.tables.origins import Origin
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
@@ -27,25 +40,25 @@ class DefinitionService:
     def __init__(self, runtime: Runtime, config: Callable[[], Config]) -> None:
         self._runtime = runtime
         self._config = config
-        self._done: tuple[object, ...] | None = None  # the inputs of the last complete exchange
+        self._handled_inputs: tuple[object, ...] | None = None  # the inputs of the last complete exchange
 
     def attach(self) -> None:
         """Also run the exchange in each transaction that registers a table or stores a peer's definition.
 
         A table then exists before its definition is acknowledged, and a definition precedes the table's events.
         """
-        self._done = None
+        self._handled_inputs = None
         self._runtime.storage.engine.context.on_definitions = self._exchange
 
     async def update(self) -> None:
         """Finish the exchange unless it is current. A failure is logged, and `follow` retries it."""
         storage = self._runtime.storage
         try:
-            while self._done != self._inputs(await storage.read(catalog.version_now)):
-                self._done = await storage.transact(self._step)
+            while self._handled_inputs != self._inputs(await storage.read(catalog.version_now)):
+                self._handled_inputs = await storage.transact(self._step)
                 self._runtime.peers.log_grew()
         except MeshError as error:
-            self._done = None
+            self._handled_inputs = None
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="exchanging table definitions", reason=str(error))
 
     async def follow(self) -> None:
@@ -53,13 +66,13 @@ class DefinitionService:
         while True:
             seen = self._known_inputs()
             await self.update()
-            if self._done is None:
+            if self._handled_inputs is None:
                 await asyncio.sleep(RETRY_S)
             else:
                 await self._runtime.storage.changed.until(partial(self._is_outdated, seen))
 
     def _is_outdated(self, seen: tuple[object, ...]) -> bool:
-        return self._done is None or self._known_inputs() != seen
+        return self._handled_inputs is None or self._known_inputs() != seen
 
     def _known_inputs(self) -> tuple[object, ...]:
         """Return the inputs as the writer last saw them, without a query."""
@@ -83,3 +96,42 @@ class DefinitionService:
             exchange(context, tx, create=self._config().auto_create_tables, shared_file=shared_file)
         except CorruptStateError as error:  # a damaged definition must not stop events
             context.record_notice(tx, "unreadable-state", None, str(error))
+
+
+def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> None:
+    """Apply the members' definitions if `create` is set, then publish this device's.
+
+    `shared_file` says that the store is in an application's database, where the application creates its own tables.
+    """
+    before, sources = origins.read(tx), read_sources(context, tx)
+    known = dict(before)
+    column_renames.learn_published(context, tx)
+    if create:
+        DefinitionFollower(context, tx, known, shared_file=shared_file).follow(sources)
+    merge_rules.learn_published(context, tx)
+    if context.membership.retired(context.site) is None:
+        ancestry_periods.announce(context, tx)
+        _publish_tables(context, tx, sources, known)
+    if known != before:
+        origins.write(tx, known)
+
+
+def _publish_tables(context: Context, tx: Tx, sources: Sources, known: dict[int, Origin]) -> None:
+    """Publish each table's definition, and note its columns in `known`, so that a dropped one is not added again."""
+    for entry in context.tables.registered(tx):
+        announce_unmeasured_gaps(context, tx, entry)
+        table = context.destination(tx, entry)
+        if table is None:
+            continue
+        if table.no in context.adopted:
+            # Adoption describes the table, but its class can change in between.
+            latest = schema_records.definition_by(tx, context.site, entry.schema, entry.name)
+            if latest is not None:
+                publish(context, tx, latest)
+            continue
+        origin = known.get(table.no, Origin())
+        known[table.no] = replace(origin, columns=origin.columns.union(table.columns))
+        # The copy of another device's adopted table must not look like a table that was added by hand.
+        is_copy = origin.automatic and all(each.file for each in sources.get((entry.schema, entry.name), ()))
+        if not (is_copy or table.has_token):
+            publish(context, tx, definition_of(tx, entry, table))

@@ -33,16 +33,17 @@ from meshnode.net.transport.topology import distances, ring_neighbours
 class _Occupancy(msgspec.Struct, frozen=True):
     """The current links and attempts, which determine whether another target may be dialed."""
 
-    taken: frozenset[bytes]  # sites that are connected or being dialed
+    sites: frozenset[bytes]  # connected or being dialed
     nearest: frozenset[bytes]  # this node's ring neighbours among them
-    fixed: frozenset[DialAddress]  # being dialed as static peers
-    others: frozenset[DialAddress]  # being dialed as members
-    scarce: bool  # there are more members than `max_links`
-    full: bool  # the limit on attempts to unannounced members is reached
+    static_addresses: frozenset[DialAddress]  # being dialed as static peers
+    member_addresses: frozenset[DialAddress]  # being dialed as members
+    links_are_scarce: bool  # there are more members than `max_links`
+    at_unannounced_limit: bool  # on attempts to members that mDNS has not announced
 
     def would_dial_twice(self, target: DialTarget) -> bool:
         """Return whether an address would be dialed as both a static peer and a member, creating two links."""
-        return not (self.others if target.fixed else self.fixed).isdisjoint(target.addresses())
+        of_other_kind = self.member_addresses if target.fixed else self.static_addresses
+        return not of_other_kind.isdisjoint(target.addresses())
 
 
 class DialPlan:
@@ -68,7 +69,7 @@ class DialPlan:
 
     # --- targets
 
-    def members(self, sites: Iterable[bytes], now: float) -> None:
+    def set_members(self, sites: Iterable[bytes], now: float) -> None:
         """Set the active members to dial, and forget all other sites."""
         wanted = {site for site in sites if site != self._own_site}
         for target in list(self._targets):
@@ -81,7 +82,7 @@ class DialPlan:
             if site not in wanted:
                 del self._site_of[address]
 
-    def static(self, addresses: Iterable[DialAddress], now: float) -> None:
+    def set_static_peers(self, addresses: Iterable[DialAddress], now: float) -> None:
         """Set the static peers. Each is dialed unless it is known to belong to a connected member.
 
         Addresses that are no longer listed are forgotten, but their links stay open.
@@ -91,13 +92,14 @@ class DialPlan:
             del self._targets[name]
             self._site_of.pop(name, None)
         for address in given:
-            self._targets.setdefault(address, DialTarget(fixed=(address,), due=now)).own = False
+            target = self._targets.setdefault(address, DialTarget(fixed=(address,), due=now))
+            target.is_own_address = False  # find out again, since the settings have changed
 
-    def allow(self, max_links: int) -> None:
+    def set_max_links(self, max_links: int) -> None:
         """Set the maximum number of links."""
         self._max_links = max_links
 
-    def remembered(self, site: bytes, addresses: Iterable[Address], now: float) -> None:
+    def set_stored_addresses(self, site: bytes, addresses: Iterable[Address], now: float) -> None:
         """Set a site's stored addresses, newest first. They are dialed even without mDNS (profile §11)."""
         target = self._targets.get(site)
         if target is not None:
@@ -112,21 +114,21 @@ class DialPlan:
             target.supersede_attempt()
             self._reset_backoff(target, self._first_due(site, now), yields=self._yields(site))
 
-    def seen(self, site: bytes, boot: bytes, addresses: Iterable[Address], now: float) -> None:
+    def record_announcement(self, site: bytes, boot: bytes, addresses: Iterable[Address], now: float) -> None:
         """Record a verified mDNS announcement. A new address or a restart (new `boot` id) resets the backoff."""
         target = self._targets.get(site)
         if target is None:
             return
         announced = tuple(dict.fromkeys(addresses))[:ADDRESSES_PER_SITE]
-        is_news = boot != target.boot or not set(announced) <= {*target.seen, *target.worked, *target.fixed}
+        has_changed = boot != target.boot or not set(announced) <= {*target.seen, *target.worked, *target.fixed}
         target.seen, target.boot = announced, boot
         # The running attempt lacks an announced address, so do not wait for it to time out.
         if target.attempt is not None and not set(announced) <= set(target.attempt.addresses):
             target.supersede_attempt()
-        if is_news:
+        if has_changed:
             self._reset_backoff(target, self._first_due(site, now), yields=self._yields(site))
 
-    def gone(self, site: bytes) -> None:
+    def forget_announcement(self, site: bytes) -> None:
         """Forget a site's announced addresses, keeping those that have worked before."""
         target = self._targets.get(site)
         if target is not None:
@@ -136,10 +138,10 @@ class DialPlan:
         """Reset every backoff after a network change or wake from sleep."""
         for target in self._targets.values():
             target.supersede_attempt()
-            target.own = False  # the address may be another device's in this network
+            target.is_own_address = False  # the address may be another device's in this network
             self._reset_backoff(target, now + self._random() * self._policy.base_s)
 
-    def again(self, site: bytes, now: float) -> None:
+    def redial(self, site: bytes, now: float) -> None:
         """Redial a site without backoff after its link was closed deliberately.
 
         The attempt that created that link may not have reported yet. Its result must not delay the redial.
@@ -155,7 +157,7 @@ class DialPlan:
     def _reset_backoff(self, target: DialTarget, due: float, *, yields: bool = False) -> None:
         """Forget a target's failures and dial it at `due`, but not too soon after its last attempt."""
         target.failures, target.yields = 0, yields
-        target.due = max(due, target.last + self._policy.news_s)
+        target.due = max(due, target.last_attempt_at + self._policy.news_s)
 
     def _first_due(self, site: bytes, now: float) -> float:
         """Return when to dial a newly seen site. One side waits longer, so that the two rarely dial at once."""
@@ -180,7 +182,7 @@ class DialPlan:
                 target.supersede_attempt()
                 self._reset_backoff(target, now)
 
-    def trusted(self, site: bytes) -> None:
+    def mark_responsive(self, site: bytes) -> None:
         """Record that an unresponsive link answered again."""
         self._unresponsive.discard(site)
 
@@ -207,20 +209,20 @@ class DialPlan:
             self._site_of[address] = site
         if isinstance(attempt.target, DialAddress) and attempt.target in self._targets:
             self._site_of[attempt.target] = site
-        known = self._targets.get(site)
-        if known is not None:
-            known.worked = tuple(dict.fromkeys((address, *known.worked)))[:ADDRESSES_PER_SITE]
-            known.elsewhere.pop(address, None)
-        done = self._targets.get(attempt.target)
-        if done is not None:
-            done.finish_attempt(attempt)
+        member = self._targets.get(site)
+        if member is not None:
+            member.worked = tuple(dict.fromkeys((address, *member.worked)))[:ADDRESSES_PER_SITE]
+            member.elsewhere.pop(address, None)
+        attempted = self._targets.get(attempt.target)
+        if attempted is not None:
+            attempted.finish_attempt(attempt)
         for target in self._targets_of(site):
             # `linked` and `unlinked` normally take over from here. Keep a longer backoff that is already set, and retry
             # eventually if neither is called.
             target.due, target.yields = max(target.due, now + self._policy.settled_s), False
         self._redial_if_requested(site, now)
 
-    def passed_over(self, attempt: Attempt, address: DialAddress, site: bytes) -> None:
+    def record_wrong_identity(self, attempt: Attempt, address: DialAddress, site: bytes) -> None:
         """Record that a different site answered at this address. The attempt continues with its other addresses."""
         target = self._targets.get(attempt.target)
         if target is not None:
@@ -244,13 +246,13 @@ class DialPlan:
         if target is not None and isinstance(attempt.target, DialAddress) and site is not None:
             self._site_of[attempt.target] = site
             # A peer list shared by all devices includes this node. A twin closes with a different code.
-            target.own = site == self._own_site and code is CloseCode.DUPLICATE
+            target.is_own_address = site == self._own_site and code is CloseCode.DUPLICATE
         if target is not None and target.finish_attempt(attempt):
             self._back_off(target, now, code, why, ours)
         self._redial_if_requested(self._site_at(attempt.target), now)
 
     def _redial_if_requested(self, site: bytes | None, now: float) -> None:
-        """Cancel the backoff that a finished attempt has set, if `again` was called while it ran."""
+        """Cancel the backoff that a finished attempt has set, if `redial` was called while it ran."""
         if site is not None and site in self._redial:
             self._redial.discard(site)
             self._reset_site_backoff(site, now)
@@ -269,11 +271,12 @@ class DialPlan:
         target.error, target.yields = why, False
         # A duplicate is not a failure, because the other link is or was alive (profile §7.5).
         target.failures += code is not CloseCode.DUPLICATE
-        lasting = code in PERSISTENT_FAILURES
+        is_persistent = code in PERSISTENT_FAILURES
         policy = self._policy
-        base, cap = (policy.lasting_s, policy.lasting_cap_s) if lasting else (policy.base_s, policy.cap_s)
+        base, cap = (policy.lasting_s, policy.lasting_cap_s) if is_persistent else (policy.base_s, policy.cap_s)
+        # Exponential backoff with full jitter, except that a persistent refusal waits at least half of it.
         bound = min(cap, base * 2.0 ** min(max(target.failures - 1, 0), 16))
-        target.due = now + bound * (0.5 + self._random() / 2 if lasting else self._random())
+        target.due = now + bound * (0.5 + self._random() / 2 if is_persistent else self._random())
 
     # --- scheduling
 
@@ -281,24 +284,24 @@ class DialPlan:
         """Return the attempts to start now. Each counts as running until `succeeded` or `failed` is called."""
         room = self._policy.at_once - self._active_attempts()
         attempts: list[Attempt] = []
-        usage = self._occupancy()
-        for name in self._in_order(now, usage):
+        occupancy = self._occupancy()
+        for name in self._in_order(now, occupancy):
             if len(attempts) >= room:
                 break
             target = self._targets[name]
-            if self._may_begin(name, target, usage):
+            if self._may_begin(name, target, occupancy):
                 site = name if isinstance(name, bytes) else None
-                target.attempt, target.last = Attempt(name, site, target.addresses()), now
+                target.attempt, target.last_attempt_at = Attempt(name, site, target.addresses()), now
                 attempts.append(target.attempt)
-                usage = self._occupancy()
+                occupancy = self._occupancy()
         return attempts
 
     def next_due(self) -> float | None:
         """Return the time at which the next attempt is due, or None if none can start."""
         if self._active_attempts() >= self._policy.at_once:
             return None
-        usage = self._occupancy()
-        ready = (target.due for name, target in self._targets.items() if self._may_begin(name, target, usage))
+        occupancy = self._occupancy()
+        ready = (target.due for name, target in self._targets.items() if self._may_begin(name, target, occupancy))
         return min(ready, default=None)
 
     def _active_attempts(self) -> int:
@@ -310,57 +313,62 @@ class DialPlan:
 
     def _occupancy(self) -> _Occupancy:
         """Summarize links and attempts once for all targets, since up to 256 are checked on every change."""
-        taken = set(self._linked)
-        fixed, others = set[DialAddress](), set[DialAddress]()
+        sites = set(self._linked)
+        static, of_members = set[DialAddress](), set[DialAddress]()
         unannounced = 0
         for name, target in self._targets.items():
             if target.active_attempts and not self._likely_online(name, target):
                 unannounced += target.active_attempts
             if target.dialing:
                 site = self._site_at(name)
-                taken |= set() if site is None else {site}
-                (fixed if target.fixed else others).update(target.addresses())
+                if site is not None:
+                    sites.add(site)
+                (static if target.fixed else of_members).update(target.addresses())
         scarce = self._max_links < sum(isinstance(name, bytes) for name in self._targets)
-        nearest = ring_neighbours(self._own_site, taken)
+        nearest = ring_neighbours(self._own_site, sites)
         full = unannounced >= self._policy.unannounced_at_once
-        return _Occupancy(frozenset(taken), nearest, frozenset(fixed), frozenset(others), scarce, full)
+        return _Occupancy(frozenset(sites), nearest, frozenset(static), frozenset(of_members), scarce, full)
 
-    def _in_order(self, now: float, usage: _Occupancy) -> list[bytes | DialAddress]:
+    def _in_order(self, now: float, occupancy: _Occupancy) -> list[bytes | DialAddress]:
         """Return the due targets, longest waiting first, or nearest on the ring first if links are scarce."""
         due = [name for name, target in self._targets.items() if target.due <= now]
-        if not usage.scarce:
+        if not occupancy.links_are_scarce:
             return sorted(due, key=lambda name: self._targets[name].due)
         steps = distances(self._own_site, (name for name in self._targets if isinstance(name, bytes)))
         return sorted(due, key=lambda name: steps.get(self._site_at(name) or b"", 0))
 
-    def _may_begin(self, name: bytes | DialAddress, target: DialTarget, usage: _Occupancy) -> bool:
+    def _may_begin(self, name: bytes | DialAddress, target: DialTarget, occupancy: _Occupancy) -> bool:
         """Return whether to dial now. Attempts at targets that may be offline are limited, to leave room for others."""
-        return self._is_dialable(name, target, usage) and (not usage.full or self._likely_online(name, target))
+        return self._is_dialable(name, target, occupancy) and (
+            not occupancy.at_unannounced_limit or self._likely_online(name, target)
+        )
 
-    def _is_dialable(self, name: bytes | DialAddress, target: DialTarget, usage: _Occupancy) -> bool:
+    def _is_dialable(self, name: bytes | DialAddress, target: DialTarget, occupancy: _Occupancy) -> bool:
         """Return whether a target may be dialed once it is due. A link that has stopped answering counts as none."""
         site = self._site_at(name)
-        if target.own or target.dialing or (site in self._linked and site not in self._unresponsive):
+        if target.is_own_address or target.dialing or (site in self._linked and site not in self._unresponsive):
             return False
-        if not target.addresses() or usage.would_dial_twice(target):
+        if not target.addresses() or occupancy.would_dial_twice(target):
             return False
-        return not usage.scarce or self._has_slot(site, usage)
+        return not occupancy.links_are_scarce or self._has_slot(site, occupancy)
 
     def _site_at(self, name: bytes | DialAddress) -> bytes | None:
         return name if isinstance(name, bytes) else self._site_of.get(name)
 
-    def _has_slot(self, site: bytes | None, usage: _Occupancy) -> bool:
+    def _has_slot(self, site: bytes | None, occupancy: _Occupancy) -> bool:
         """Return whether a link to this site fits `max_links`, or would replace one that is farther on the ring.
 
         An unknown site may be a nearer neighbour, so it is dialed unless `max_links` is 1: a sole link is not evicted.
         """
-        taken = len(usage.taken) - (site in usage.taken)
-        if taken < self._max_links:
+        other_links = len(occupancy.sites) - (site in occupancy.sites)
+        if other_links < self._max_links:
             return True
         if site is None:
             return self._max_links > 1
-        kept = ring_neighbours(self._own_site, (*usage.nearest, site))
-        return site in kept and taken > sum(other in usage.taken for other in kept - {site})
+        # A new ring neighbour may displace a link, provided that some link is not to a neighbour.
+        neighbours = ring_neighbours(self._own_site, (*occupancy.nearest, site))
+        links_to_neighbours = sum(other in occupancy.sites for other in neighbours - {site})
+        return site in neighbours and other_links > links_to_neighbours
 
     # --- diagnostics
 
@@ -371,19 +379,19 @@ class DialPlan:
 
     def reasons(self, now: float) -> dict[bytes | DialAddress, DialReason]:
         """Explain the current state of every target."""
-        usage = self._occupancy()
-        return {name: self._explain(name, now, usage) for name in self._targets}
+        occupancy = self._occupancy()
+        return {name: self._explain(name, now, occupancy) for name in self._targets}
 
     def explain(self, name: bytes | DialAddress, now: float) -> DialReason:
         """Explain why a site or static address is or is not being dialed."""
         return self._explain(name, now, self._occupancy())
 
-    def _explain(self, name: bytes | DialAddress, now: float, usage: _Occupancy) -> DialReason:
+    def _explain(self, name: bytes | DialAddress, now: float, occupancy: _Occupancy) -> DialReason:
         target = self._targets.get(name)
         if target is None:
             return DialReason(DialState.LINKED if name in self._linked else DialState.NO_TARGET)
         return DialReason(
-            self._state(name, target, now, usage),
+            self._state(name, target, now, occupancy),
             max(0.0, target.due - now),
             target.failures,
             target.error,
@@ -391,19 +399,19 @@ class DialPlan:
             target.wrong_identities(),
         )
 
-    def _state(self, name: bytes | DialAddress, target: DialTarget, now: float, usage: _Occupancy) -> DialState:
+    def _state(self, name: bytes | DialAddress, target: DialTarget, now: float, occupancy: _Occupancy) -> DialState:
         site = self._site_at(name)
         if site in self._linked:
             return DialState.LINKED
         if target.dialing:
             return DialState.DIALING
-        if target.own:
+        if target.is_own_address:
             return DialState.OWN
         if not target.addresses():
             return DialState.NO_ADDRESS
-        if usage.would_dial_twice(target):
+        if occupancy.would_dial_twice(target):
             return DialState.DOUBLED
-        if not self._is_dialable(name, target, usage):
+        if not self._is_dialable(name, target, occupancy):
             return DialState.NO_PLACE
         if target.due <= now:
             return DialState.QUEUED

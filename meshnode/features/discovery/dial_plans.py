@@ -53,7 +53,7 @@ class DialPlans:
         self._static_iroh: dict[bytes, IrohAddress] = {}  # by iroh id
         self._own_relay = next((url for url in config.iroh_relays if url != PUBLIC_RELAYS), "")
         self._dialers = [
-            Dialer(plan, self._dial_newest, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
+            Dialer(plan, self._dial_with_hints, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
             for plan in self._enabled
         ]
 
@@ -68,26 +68,27 @@ class DialPlans:
         for dialer in self._dialers:
             dialer.wake()
 
-    def members(self, sites: Iterable[bytes]) -> None:
+    def set_members(self, sites: Iterable[bytes]) -> None:
         """Set the members that may be dialed."""
         before, self._members = self._members, set(sites)
-        self._each(lambda plan, now: plan.members(self._members, now))
+        self._update_plans(lambda plan, now: plan.set_members(self._members, now))
+        # A plan ignores the addresses of non-members, so pass on those that arrived before the membership did.
         for site in (self._members - before) & self._iroh_addresses.keys():
             self.set_iroh_address(site, self._iroh_addresses[site])
 
-    def static(self, texts: Iterable[str]) -> None:
+    def set_static_peers(self, texts: Iterable[str]) -> None:
         """Give each static peer to the plan of its transport."""
         peers = [parse_peer(text) for text in texts]
         self._static_iroh = {each.id: each for each in peers if isinstance(each, IrohAddress)}
-        self.quic.static([each for each in peers if isinstance(each, Address)], time.monotonic())
-        self._iroh.static(map(IrohAddress, self._static_iroh), time.monotonic())
+        self.quic.set_static_peers([each for each in peers if isinstance(each, Address)], time.monotonic())
+        self._iroh.set_static_peers(map(IrohAddress, self._static_iroh), time.monotonic())
 
     @property
     def owners(self) -> dict[DialAddress, bytes]:
         """The site that answered at each static address."""
         return self.quic.owners | self._iroh.owners
 
-    def remembered(self, site: bytes, texts: Iterable[str]) -> None:
+    def set_stored_addresses(self, site: bytes, texts: Iterable[str]) -> None:
         """Set a site's stored addresses, newest first. An iroh address among them is from an invite."""
         addresses = []
         for text in texts:
@@ -96,7 +97,7 @@ class DialPlans:
             elif site not in self._iroh_addresses:
                 with suppress(MalformedError):
                     self.set_iroh_address(site, parse_iroh_address_untrusted(text))
-        self.quic.remembered(site, addresses, time.monotonic())
+        self.quic.set_stored_addresses(site, addresses, time.monotonic())
 
     def set_iroh_address(self, site: bytes, address: IrohAddress | None) -> None:
         """Set or remove a member's iroh address, and dial it without backoff."""
@@ -104,9 +105,9 @@ class DialPlans:
         self._iroh.replace_addresses(site, [] if address is None else [IrohAddress(address.id)], time.monotonic())
         self.wake()
 
-    def allow(self, max_links: int) -> None:
+    def set_max_links(self, max_links: int) -> None:
         """Set the maximum number of links."""
-        self._each(lambda plan, _now: plan.allow(max_links))
+        self._update_plans(lambda plan, _now: plan.set_max_links(max_links))
 
     def linked(self, site: bytes, route: Route) -> None:
         """Record a live link."""
@@ -115,23 +116,23 @@ class DialPlans:
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
         """Record that a site's last link ended."""
-        self._each(lambda plan, now: plan.unlinked(site, now, code, why, ours=ours))
+        self._update_plans(lambda plan, now: plan.unlinked(site, now, code, why, ours=ours))
 
-    def again(self, site: bytes) -> None:
+    def redial(self, site: bytes) -> None:
         """Redial a site without backoff."""
-        self._each(lambda plan, now: plan.again(site, now))
+        self._update_plans(lambda plan, now: plan.redial(site, now))
 
     def mark_unresponsive(self, site: bytes) -> None:
         """Redial a site whose link is silent."""
-        self._each(lambda plan, now: plan.mark_unresponsive(site, now))
+        self._update_plans(lambda plan, now: plan.mark_unresponsive(site, now))
 
-    def trusted(self, site: bytes) -> None:
+    def mark_responsive(self, site: bytes) -> None:
         """Record that a silent link answered again."""
-        self._each(lambda plan, _now: plan.trusted(site))
+        self._update_plans(lambda plan, _now: plan.mark_responsive(site))
 
     def network_changed(self) -> None:
         """Reset every backoff."""
-        self._each(lambda plan, now: plan.network_changed(now))
+        self._update_plans(lambda plan, now: plan.network_changed(now))
 
     def reasons(self) -> dict[bytes | DialAddress, DialReason]:
         """Explain the state of every target, combining both transports."""
@@ -141,13 +142,13 @@ class DialPlans:
                 reasons[name] = _combined(reasons[name], reason) if name in reasons else reason
         return reasons
 
-    def _each(self, change: Callable[[DialPlan, float], None]) -> None:
+    def _update_plans(self, change: Callable[[DialPlan, float], None]) -> None:
         for plan in self._enabled:
             change(plan, time.monotonic())
         self.wake()
 
-    async def _dial_newest(self, address: DialAddress, site: bytes | None, on_proven: Callable[[], None]) -> bytes:
-        """Dial an address. The iroh plan holds only ids, because the hints change."""
+    async def _dial_with_hints(self, address: DialAddress, site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        """Dial an address. For an iroh id, look up the latest hints first, because the plan stores only the id."""
         if isinstance(address, IrohAddress) and site is not None:
             address = self._iroh_addresses.get(site) or address
         if isinstance(address, IrohAddress) and not (address.relay or address.direct):

@@ -91,10 +91,10 @@ class DialTarget(msgspec.Struct):
     failures: int = 0
     due: float = 0.0  # the earliest time for the next attempt
     yields: bool = False  # waiting for the smaller site id to dial first
-    last: float = float("-inf")  # when the last attempt began
+    last_attempt_at: float = float("-inf")  # when the last attempt began
     attempt: Attempt | None = None  # the running attempt
     superseded: Attempt | None = None  # an earlier attempt that is still running
-    own: bool = False  # this node's own address; skipped until the network or settings change
+    is_own_address: bool = False  # skipped until the network or settings change
     error: str = ""  # why the last attempt failed or the last link ended
     elsewhere: dict[DialAddress, bytes] = {}  # unexpected sites, by address
 

@@ -53,11 +53,11 @@ class Dialer:
             while True:
                 self._changed.clear()
                 for attempt in self._plan.due(self._now()):
-                    group.create_task(self._try(attempt))
+                    group.create_task(self._run_attempt(attempt))
                 due = self._plan.next_due()
                 await ChangeNotifier.wait(self._changed, None if due is None else max(0.0, due - self._now()))
 
-    async def _try(self, attempt: Attempt) -> None:
+    async def _run_attempt(self, attempt: Attempt) -> None:
         try:
             address, site = await self._race(attempt)
         except MeshError as error:
@@ -93,7 +93,7 @@ class Dialer:
                     error = TransportError("dial cancelled") if task.cancelled() else task.exception()
                     if error is None:
                         return address, task.result()
-                    errors.append(self._attribute_error(attempt, address, _as_transport(address, error)))
+                    errors.append(self._attribute_error(attempt, address, _as_transport_error(address, error)))
         finally:
             await cancel_and_wait(*running)
         raise _most_informative(errors)
@@ -102,11 +102,11 @@ class Dialer:
         """Drop the close code if a different site answered, so that it does not prolong the target's backoff."""
         if attempt.expect_site is None or error.site in (None, attempt.expect_site):
             return error
-        self._plan.passed_over(attempt, address, error.site)
+        self._plan.record_wrong_identity(attempt, address, error.site)
         return TransportError(str(error), None, error.site)
 
 
-def _as_transport(address: DialAddress, error: BaseException) -> TransportError:
+def _as_transport_error(address: DialAddress, error: BaseException) -> TransportError:
     if isinstance(error, TransportError):  # the endpoint may already have added the address
         where = "" if str(error).startswith(f"{address.label}: ") else f"{address.label}: "
         return TransportError(f"{where}{error}", error.code, error.site, ours=error.ours)

@@ -40,7 +40,7 @@ class DirectorySession(Protocol):
 
 
 class _Peer(msgspec.Struct):
-    has: dict[bytes, int] = {}  # site -> issue time of the record that it is known to have
+    issued_by_site: dict[bytes, int] = {}  # site -> issue time of the record that it is known to have
     unverified: list[bytes] = []  # new, or signed by a site that is not yet known here
 
 
@@ -56,7 +56,7 @@ class IrohDirectory:
         self._records: dict[bytes, IrohRecord] = {}
         self._unsaved: set[bytes] = set()
         self._peers: dict[DirectorySession, _Peer] = {}
-        self._own: IrohAddress | None = None
+        self._own_address: IrohAddress | None = None
         self._reissued = False  # our address was signed again to outrank a peer's copy
         self._due = asyncio.Event()
 
@@ -72,12 +72,12 @@ class IrohDirectory:
             with suppress(EnvelopeError):
                 self._accept(self._open_untrusted(data))
         self._unsaved.clear()
-        self._own = self.last_own_address
+        self._own_address = self.last_own_address
 
     def publish(self, address: IrohAddress | None) -> None:
         """Set this device's address, or None if it does not use iroh."""
-        if address != self._own:
-            self._own = address
+        if address != self._own_address:
+            self._own_address = address
             self._sign_own()
 
     def connected(self, session: DirectorySession) -> None:
@@ -125,7 +125,7 @@ class IrohDirectory:
         """Verify received addresses, drop those of former members, and pass on and save what has changed."""
         for peer in self._peers.values():
             self._verify_untrusted(peer)
-        if self._own != self.last_own_address and not self._reissued:
+        if self._own_address != self.last_own_address and not self._reissued:
             # A peer had a newer record, as after a restore. Only once, or two copies of a device would never stop.
             self._reissued = True
             self._sign_own()
@@ -144,7 +144,7 @@ class IrohDirectory:
         """Sign this device's address, dated after its last record even if the clock has gone back."""
         last = self._records.get(self._key.site)
         issued = max(wall_ms(), 0 if last is None else last.issued + 1)
-        self._accept(seal_iroh_record(self._key, self._mesh_id, self._own, issued))
+        self._accept(seal_iroh_record(self._key, self._mesh_id, self._own_address, issued))
         self._due.set()
 
     def _data_of(self, site: bytes) -> bytes | None:
@@ -162,7 +162,7 @@ class IrohDirectory:
             except EnvelopeError:
                 continue
             else:
-                peer.has[record.site] = max(record.issued, peer.has.get(record.site, 0))
+                peer.issued_by_site[record.site] = max(record.issued, peer.issued_by_site.get(record.site, 0))
                 self._accept(record)
 
     def _open_untrusted(self, data: bytes) -> IrohRecord:
@@ -181,11 +181,12 @@ class IrohDirectory:
                 self._on_address(record.site, record.address)
 
     def _send(self, session: DirectorySession) -> None:
-        has = self._peers[session].has
-        news = [record for site, record in self._records.items() if record.issued > has.get(site, -1)]
-        has.update((record.site, record.issued) for record in news)
-        for start in range(0, len(news), IROH_RECORDS):
-            session.send_iroh_records(IrohRecords(tuple(record.data for record in news[start : start + IROH_RECORDS])))
+        """Send a peer the records that are newer than those it is known to have."""
+        issued_by_site = self._peers[session].issued_by_site
+        newer = [record for site, record in self._records.items() if record.issued > issued_by_site.get(site, -1)]
+        issued_by_site.update((record.site, record.issued) for record in newer)
+        for start in range(0, len(newer), IROH_RECORDS):
+            session.send_iroh_records(IrohRecords(tuple(record.data for record in newer[start : start + IROH_RECORDS])))
 
 
 def _save(changes: dict[bytes, bytes | None], _context: Context, tx: Tx) -> None:

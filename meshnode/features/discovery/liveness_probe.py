@@ -35,10 +35,10 @@ class LivenessProber:
         self._on_answer = on_answer
         self._probes: dict[bytes, asyncio.Task[None]] = {}
 
-    def ask(self, site: bytes) -> None:
+    def probe(self, site: bytes) -> None:
         """Probe the link to a site, unless a probe is already running."""
         if site not in self._probes and self._link_to(site) is not None:
-            task = asyncio.get_running_loop().create_task(self._probe(site))
+            task = asyncio.get_running_loop().create_task(self._ping_until_answered(site))
             self._probes[site] = task
             task.add_done_callback(lambda _: self._probes.pop(site, None))
 
@@ -46,7 +46,7 @@ class LivenessProber:
         """Cancel all probes."""
         await cancel_and_wait(*self._probes.values())
 
-    async def _probe(self, site: bytes) -> None:
+    async def _ping_until_answered(self, site: bytes) -> None:
         """Ping until the link answers or closes. A link that recovers does not need replacing."""
         loop = asyncio.get_running_loop()
         begun, silent = loop.time(), False
@@ -54,7 +54,7 @@ class LivenessProber:
             if await link.ping(LINK_ANSWER_S):
                 if silent:
                     self._on_answer(site)
-                await asyncio.sleep(max(0.0, begun + LINK_PROBE_S - loop.time()))
+                await asyncio.sleep(max(0.0, begun + LINK_PROBE_S - loop.time()))  # limits the rate of probes
                 return
             if self._link_to(site) is link and not silent:
                 silent = True

@@ -61,7 +61,7 @@ class PeerDiscovery:
     ) -> None:
         self._settings = settings
         self._config = settings.config
-        self._nearby = 0  # the nearby pairing port, or 0
+        self._nearby_port = 0  # the nearby pairing port, or 0
         self._boot = boot
         self._key_of = key_of
         self._on_notice, self._end_notice = on_notice, on_over
@@ -80,12 +80,12 @@ class PeerDiscovery:
         """Start dialing and monitoring links, and announce the endpoint's port if mDNS is enabled."""
         self._transports = transports
         self._prober = LivenessProber(
-            transports.link_to, on_silent=self.plans.mark_unresponsive, on_answer=self.plans.trusted
+            transports.link_to, on_silent=self.plans.mark_unresponsive, on_answer=self.plans.mark_responsive
         )
-        self.members(members)
+        self.set_members(members)
         for site, addresses in remembered.items():
-            self.plans.remembered(site, addresses)
-        self.plans.static(self._config.peers)
+            self.plans.set_stored_addresses(site, addresses)
+        self.plans.set_static_peers(self._config.peers)
         self._tasks = [
             asyncio.create_task(self.plans.run(), name="dialer"),
             asyncio.create_task(self._watch(), name="network-watch"),
@@ -117,7 +117,7 @@ class PeerDiscovery:
         await asyncio.sleep(seconds)
         dialing, discovery = self.plans.reasons(), self._discovery
         snapshot = (
-            DiscoverySnapshot(OFF, self.selection, deaf=MDNS_OFF)
+            DiscoverySnapshot(OFF, self.selection, isolation_reason=MDNS_OFF)
             if discovery is None
             else snapshot_discovery(discovery)
         )
@@ -125,7 +125,7 @@ class PeerDiscovery:
 
     def announce_nearby(self, port: int) -> None:
         """Announce the nearby pairing port, or withdraw it if `port` is 0 (profile §10.4)."""
-        self._nearby = port
+        self._nearby_port = port
         if self._discovery is not None and self._service is not None:
             self._service = replace(self._service, nearby=port)
             self._discovery.update(self._service)
@@ -135,8 +135,8 @@ class PeerDiscovery:
         self._config = config
         self._interfaces.forget()
         self._guard.follow(wifi_policy_of(config))
-        self.plans.static(self._config.peers)
-        self.plans.allow(config.max_links)
+        self.plans.set_static_peers(self._config.peers)
+        self.plans.set_max_links(config.max_links)
         self._transports.authenticator.links.allow(config.max_links)
         discovery = self._discovery
         if discovery is None:
@@ -150,9 +150,9 @@ class PeerDiscovery:
 
     # --- membership and link changes
 
-    def members(self, sites: Iterable[bytes]) -> None:
+    def set_members(self, sites: Iterable[bytes]) -> None:
         """Set the members that may be dialed."""
-        self.plans.members(sites)
+        self.plans.set_members(sites)
         if self._discovery is not None:
             self._discovery.recheck()
 
@@ -164,9 +164,9 @@ class PeerDiscovery:
         """Remember the address from which a site connected."""
         self.plans.quic.record_inbound_address(site, address)
 
-    def again(self, site: bytes) -> None:
+    def redial(self, site: bytes) -> None:
         """Redial a site without backoff."""
-        self.plans.again(site)
+        self.plans.redial(site)
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
         """Record that a site's last link ended. `ours` is True if this node closed it."""
@@ -179,23 +179,23 @@ class PeerDiscovery:
     def _discover(self) -> None:
         """Start mDNS if it is enabled."""
         if self._config.mdns_enabled and self._transports.quic is not None:
-            self._discovery = self._announce(self._transports.port)
+            self._discovery = self._build_discovery(self._transports.port)
             self._discovery.start()
         else:  # an earlier run may have left the notice
             self._end_notice(DISCOVERY_NOTICE)
 
-    def _announce(self, port: int) -> Discovery:
+    def _build_discovery(self, port: int) -> Discovery:
         """Build the mDNS announcer and browser. The signed port lets members verify the announcement."""
         key, mesh_id = self._settings.key, self._settings.mesh_id
         attestation = seal_record(key, mesh_id, EndpointAttestation(port, self._boot, wall_ms()))
         self._service = AnnouncedService(
-            self._settings.name, key.site, mesh_tag(mesh_id), port, attestation, self._nearby
+            self._settings.name, key.site, mesh_tag(mesh_id), port, attestation, self._nearby_port
         )
         return Discovery(
             self._service,
             open_attestation=attestation_opener(mesh_id, self._key_of),
-            on_sighting=self._seen,
-            on_gone=self.plans.quic.gone,
+            on_sighting=self._on_sighting,
+            on_gone=self.plans.quic.forget_announcement,
             on_notice=self._on_notice,
             on_network=self._network_changed,
             on_over=self._end_notice,
@@ -203,17 +203,17 @@ class PeerDiscovery:
             guard=self._guard,
         )
 
-    def _seen(self, sighting: DiscoveredSite) -> None:
+    def _on_sighting(self, sighting: DiscoveredSite) -> None:
         """Give a member's announced addresses to the dialer, and probe its connection if that may be dead."""
         if not sighting.verified:
             return
         addresses = [Address(host, sighting.port) for host in sighting.addresses]
-        self.plans.quic.seen(sighting.site, sighting.boot, addresses, time.monotonic())
+        self.plans.quic.record_announcement(sighting.site, sighting.boot, addresses, time.monotonic())
         self.plans.wake()
         link = self._transports.link_to(sighting.site)
         # The peer has restarted or moved, so the connection may be dead without having timed out.
         if link is not None and announces_new_path(link.boot, link.remote_address, sighting.boot, addresses):
-            self._prober.ask(sighting.site)
+            self._prober.probe(sighting.site)
 
     # --- local network changes
 
@@ -248,7 +248,7 @@ class PeerDiscovery:
                 before = after
                 for link in self._transports.links():
                     if link.unanswered_s >= LINK_SILENT_S:  # the path may have failed beyond this machine
-                        self._prober.ask(link.site)
+                        self._prober.probe(link.site)
         finally:
             self._interfaces.trusted = False
             monitor.close()
@@ -264,5 +264,5 @@ class PeerDiscovery:
         """Probe all links and retry failed dials, since any route may have changed (profile §7.5)."""
         self._transports.rerouted()
         for link in self._transports.links():
-            self._prober.ask(link.site)
+            self._prober.probe(link.site)
         self.plans.network_changed()

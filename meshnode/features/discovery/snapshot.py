@@ -29,7 +29,7 @@ class DiscoverySnapshot(msgspec.Struct, frozen=True):
     discovery: str  # `on`, `off`, or why it is limited
     selection: Selection
     seen: tuple[SeenAnnouncement, ...] = ()
-    deaf: str = ""  # why other machines cannot be discovered; empty if they can
+    isolation_reason: str = ""  # why other machines cannot be discovered; empty if they can
     listening: frozenset[str] = frozenset()  # the interfaces of `selection` that are in use, by name
     refused: tuple[str, ...] = ()  # one message per selected interface that cannot multicast
     # Dial state by site or static address, and the site that answered at each static address.
@@ -56,13 +56,13 @@ def state_of(discovery: Discovery | None) -> str:
     return state.reason or ("on" if state.working else "not working")
 
 
-def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapshot:
-    """Return the state of a running discovery. `deaf` overrides its reason why other machines cannot be found."""
+def snapshot_discovery(discovery: Discovery, isolation_reason: str = "") -> DiscoverySnapshot:
+    """Return the state of a running discovery. A given `isolation_reason` replaces its own."""
     return DiscoverySnapshot(
         state_of(discovery),
         discovery.selection,
         tuple(discovery.seen()),
-        deaf or discovery.isolation_reason,
+        isolation_reason or discovery.isolation_reason,
         discovery.listening,
         discovery.refused,
     )
@@ -71,7 +71,9 @@ def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapsho
 async def browse_once(config: Config, seconds: float, mesh: MeshKeys = NO_MESH_KEYS) -> DiscoverySnapshot:
     """Browse for `seconds` without announcing. Sends nothing if mDNS or the mesh is disabled."""
     if not (config.enabled and config.mdns_enabled):
-        return DiscoverySnapshot(OFF, select_interfaces(config), deaf=MDNS_OFF if config.enabled else DISABLED)
+        return DiscoverySnapshot(
+            OFF, select_interfaces(config), isolation_reason=MDNS_OFF if config.enabled else DISABLED
+        )
     discovery = Discovery(
         None,
         open_attestation=attestation_opener(mesh.mesh_id, mesh.key_of),

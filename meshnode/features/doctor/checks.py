@@ -104,8 +104,9 @@ def _with_damage(findings: list[FindingView], error: DamagedError) -> list[Findi
     """Fail the `database` check for damage that another check found and `quick_check` missed."""
     if any(each.check == "database" and each.verdict == FAIL for each in findings):
         return findings
-    at = next((at for at, each in enumerate(findings) if each.check == "database"), 0)
-    return [*findings[:at], database.evaluate_damage(str(error)), *(e for e in findings[at:] if e.check != "database")]
+    place = next((index for index, each in enumerate(findings) if each.check == "database"), 0)
+    others = [each for each in findings if each.check != "database"]
+    return [*others[:place], database.evaluate_damage(str(error)), *others[place:]]
 
 
 async def _run(check: Check[Any], context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:

@@ -38,13 +38,13 @@ class DatabaseFacts:
     """The result of scanning the database file."""
 
     path: str
-    there: bool = True  # the file exists
+    exists: bool = True
     encrypted: bool = False
     locked: bool = False  # its key needs a passphrase that was not given
     error: str = ""  # why it cannot be opened or read
-    closed: bool = False  # this user may not read it
-    full: bool = False  # the error is a full disk
-    denied: bool = False  # the error is missing write permission
+    unreadable: bool = False  # this user may not read it
+    disk_full: bool = False  # the error is a full disk
+    write_denied: bool = False  # the error is missing write permission
     format: int = 0
     known_format: int = 0  # the newest that this release supports
     problems: tuple[str, ...] = ()  # from `PRAGMA quick_check`
@@ -63,7 +63,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
     if not path.exists() and not context.settings_readable:
         raise CheckSkippedError("the database's location is unknown while the settings are unreadable (see `config`)")
     if not path.exists():
-        return DatabaseFacts(str(path), there=False)
+        return DatabaseFacts(str(path), exists=False)
     size, encrypted = path.stat().st_size, False
     started = time.monotonic()
     try:
@@ -71,8 +71,8 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
         file = context.database()
         with closing(file.reader(immutable=not context.running and file.stands_alone)) as reader:
             with reader.snapshot() as tx:
-                found = migrations.format_of(tx)
-                lost, events, rows = _counts(tx) if found == migrations.FORMAT else (0, 0, 0)
+                db_format = migrations.format_of(tx)
+                lost, events, rows = _counts(tx) if db_format == migrations.FORMAT else (0, 0, 0)
             problems, finished = reader.quick_check(PROBLEMS, lambda: time.monotonic() - started > seconds)
     except LockedError:
         return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
@@ -82,15 +82,15 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
             str(path),
             encrypted=encrypted,
             error=f"{prefix}{error}",
-            closed=is_unreadable(path),
-            full=isinstance(error, NoRoomError),
-            denied=isinstance(error, NotAllowedError),
+            unreadable=is_unreadable(path),
+            disk_full=isinstance(error, NoRoomError),
+            write_denied=isinstance(error, NotAllowedError),
             bytes=size,
         )
     return DatabaseFacts(
         str(path),
         encrypted=encrypted,
-        format=found,
+        format=db_format,
         known_format=migrations.FORMAT,
         problems=tuple(problems),
         finished=finished,
@@ -104,7 +104,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
 
 
 def _counts(tx: Tx) -> tuple[int, int, int]:
-    """Count the lost events, the applied events and the rows."""
+    """Count the lost events, the applied events and, if the log is long enough to warn about, the rows."""
     events, held = queries.event_counts(tx)
     return event_counts.lost(tx), events - held, row_states.count(tx) if events >= HISTORY_EVENTS else 0
 
@@ -112,22 +112,22 @@ def _counts(tx: Tx) -> tuple[int, int, int]:
 def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
     """Check that the database opens, is intact and has a supported format."""
     check = "database"
-    if not facts.there:
+    if not facts.exists:
         return [failed(check, f"the database {facts.path} is missing", _REPAIR)]
     if facts.locked:
         todo = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
         return [warned(check, f"{facts.path} was not checked: it is encrypted and its key needs a passphrase", todo)]
     if facts.error:
         return [failed(check, facts.error, _advice_for_error(facts))]
-    return or_passed(check, _content_problems(facts), f"{_described(facts)}: `PRAGMA quick_check` passed")
+    return or_passed(check, _content_problems(facts), f"{_summary(facts)}: `PRAGMA quick_check` passed")
 
 
 def _advice_for_error(facts: DatabaseFacts) -> str:
-    if facts.full:
+    if facts.disk_full:
         return "free some disk space (see the `disk` check); the database needs no repair"
-    if facts.denied and not facts.closed:
+    if facts.write_denied and not facts.unreadable:
         return "fix the permissions (see the `home` and `disk` checks); the database needs no repair"
-    return SEE_HOME if facts.closed else _REPAIR
+    return SEE_HOME if facts.unreadable else _REPAIR
 
 
 def evaluate_damage(error: str) -> FindingView:
@@ -155,20 +155,20 @@ def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
         found = f"{lost} missing from the log after a manual edit or corruption; delivery is stalled there"
         yield failed(check, found, "run `meshnode check --repair` to skip them and request them from peers")
     if not facts.history_days and facts.events >= max(HISTORY_EVENTS, HISTORY_PER_ROW * facts.rows):
-        found = f"{_described(facts)}: mostly history, with {facts.events:,} events for {pluralize(facts.rows, 'row')}"
+        found = f"{_summary(facts)}: mostly history, with {facts.events:,} events for {pluralize(facts.rows, 'row')}"
         todo = "to keep only recent history, run `meshnode config set history_days 90`; keep it all on one device"
         yield warned(check, found, todo)
     if not facts.finished and not facts.problems:
         todo = f"stop the node and run `sqlite3 {facts.path} 'PRAGMA quick_check'` for a full scan"
         if facts.encrypted:
             todo = "if you suspect damage, run `meshnode check` for a full scan"
-        found = f"{_described(facts)}: no damage found, but the scan timed out after {facts.seconds:.0f} s"
+        found = f"{_summary(facts)}: no damage found, but the scan timed out after {facts.seconds:.0f} s"
         yield warned(check, found, todo)
 
 
-def _described(facts: DatabaseFacts) -> str:
-    kept = "encrypted" if facts.encrypted else "not encrypted"
-    return f"{facts.path}, {bytes_text(facts.bytes)}, format {facts.format}, {kept}"
+def _summary(facts: DatabaseFacts) -> str:
+    encryption = "encrypted" if facts.encrypted else "not encrypted"
+    return f"{facts.path}, {bytes_text(facts.bytes)}, format {facts.format}, {encryption}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +193,7 @@ def probe_disk(context: DiagnosticContext) -> DiskFacts:
     """Measure free space and test write access."""
     home, database = context.home.path, context.home.database_path
     folders = [home] if database.parent == home else [home, database.parent]
-    return DiskFacts(tuple(_place(folder) for folder in folders), _bytes(database))
+    return DiskFacts(tuple(_place(folder) for folder in folders), _file_size(database))
 
 
 def _place(folder: Path) -> PlaceFacts:
@@ -237,10 +237,10 @@ async def probe_wal(context: DiagnosticContext) -> WalFacts:
     """Measure the WAL file."""
     path = context.home.database_path
     wal = path.with_name(path.name + "-wal")
-    return WalFacts(str(wal), _bytes(wal), context.running)
+    return WalFacts(str(wal), _file_size(wal), context.running)
 
 
-def _bytes(path: Path) -> int:
+def _file_size(path: Path) -> int:
     try:
         return path.stat().st_size
     except OSError:

@@ -41,9 +41,9 @@ class HomeFacts:
     error: str = ""  # why the folder cannot be listed
     is_folder: bool = True
     founded: bool = True  # it contains a node
-    begun: str = ""  # the interrupted setup step, if any: `joining`, `import` or `founding`
+    unfinished_setup: str = ""  # the interrupted setup step, if any: `joining`, `import` or `founding`
     user: int = 0  # the effective user id
-    modes: bool = True  # whether this system has modes and owners
+    has_modes: bool = True  # whether this system has modes and owners
     files: tuple[FileFacts, ...] = ()
     risk: str = ""  # why its location is unsafe
 
@@ -58,21 +58,21 @@ def probe_home(context: DiagnosticContext) -> HomeFacts:
         pass
     except OSError as error:
         return HomeFacts(path, None, error=error.strerror or str(error))
-    folder = _file(home.path)
+    folder = _file_facts(home.path)
     if folder is None:
         return HomeFacts(path, None)
     if not home.path.is_dir():
         return HomeFacts(path, folder, is_folder=False)
     keys = (home.site_key_path, home.recovery_key_path, home.renewed_key_path)
     others = (home.config_path, home.incarnation_path, home.token_path, *_database_files(home))
-    files = [_file(each, key=True) for each in keys] + [_file(each) for each in others]
+    files = [_file_facts(each, key=True) for each in keys] + [_file_facts(each) for each in others]
     return HomeFacts(
         path,
         folder,
         founded=home.founded,
-        begun=_unfinished_setup(home),
+        unfinished_setup=_unfinished_setup(home),
         user=os.geteuid() if hasattr(os, "geteuid") else 0,
-        modes=os.name == "posix",
+        has_modes=os.name == "posix",
         files=tuple(file for file in files if file is not None),
         risk=location.location_risk(home.path),
     )
@@ -88,13 +88,13 @@ def _database_files(home: Home) -> tuple[Path, ...]:
 
 def _unfinished_setup(home: Home) -> str:
     try:
-        making = home.unfinished_path.read_bytes()
+        step = home.unfinished_path.read_bytes()
     except OSError:
         return ""
-    return "joining" if making == JOINING else "import" if making == IMPORT else "founding"
+    return "joining" if step == JOINING else "import" if step == IMPORT else "founding"
 
 
-def _file(path: Path, *, key: bool = False) -> FileFacts | None:
+def _file_facts(path: Path, *, key: bool = False) -> FileFacts | None:
     try:
         found = path.stat()
     except OSError:
@@ -120,12 +120,14 @@ def evaluate_home(facts: HomeFacts) -> list[FindingView]:
     found = list(_permission_problems(facts))
     if facts.risk:
         found.append(warned("home", facts.risk, location.ADVICE))
-    if facts.begun:
-        found.append(failed("home", f"the setup of {facts.path} was not finished", _RESUME_ADVICE[facts.begun]))
+    if facts.unfinished_setup:
+        found.append(
+            failed("home", f"the setup of {facts.path} was not finished", _RESUME_ADVICE[facts.unfinished_setup])
+        )
     elif not facts.founded:
         todo = "create one with `meshnode init` or `meshnode join INVITE`, or run `meshnode restore FILE`"
         found.append(failed("home", f"there is no node in {facts.path}", todo))
-    return or_passed("home", found, f"{facts.path}, accessible only to its owner" if facts.modes else facts.path)
+    return or_passed("home", found, f"{facts.path}, accessible only to its owner" if facts.has_modes else facts.path)
 
 
 _RESUME_ADVICE = {
@@ -137,7 +139,7 @@ _RESUME_ADVICE = {
 
 def _permission_problems(facts: HomeFacts) -> Iterator[FindingView]:
     folder = facts.folder
-    if folder is None or not facts.modes:
+    if folder is None or not facts.has_modes:
         return
     if folder.mode & OTHERS:
         yield failed(
@@ -170,9 +172,9 @@ class ConfigFacts:
     """The state of `config.toml`."""
 
     path: str
-    there: bool = True  # the file exists
+    exists: bool = True
     error: str = ""
-    closed: bool = False  # this user may not read it
+    unreadable: bool = False  # this user may not read it
     running: bool = False  # a running node has already loaded it
 
 
@@ -182,18 +184,18 @@ async def probe_config(context: DiagnosticContext) -> ConfigFacts:
     try:
         await asyncio.to_thread(load_config, path)
     except ConfigError as error:
-        return ConfigFacts(str(path), error=str(error), closed=is_unreadable(path))
-    return ConfigFacts(str(path), there=path.exists(), running=context.running)
+        return ConfigFacts(str(path), error=str(error), unreadable=is_unreadable(path))
+    return ConfigFacts(str(path), exists=path.exists(), running=context.running)
 
 
 def evaluate_config(facts: ConfigFacts) -> list[FindingView]:
     """Check that the configuration file exists and is valid."""
     if facts.error:
-        if facts.closed:
+        if facts.unreadable:
             return [failed("config", facts.error, SEE_HOME)]
         todo = f"fix the lines of {facts.path} that `meshnode config check` lists; deleting it loses the name and port"
         return [failed("config", facts.error, todo)]
-    if facts.there:
+    if facts.exists:
         return passed("config", f"{facts.path} is valid")
     now = "after the next restart" if facts.running else "as a result"
     found = f"{facts.path} is missing; {now} every setting has its default, including `port` and `name`"

@@ -38,7 +38,7 @@ class _Stored:
     twin: bool = False  # a peer saw two copies of this device running
 
 
-def _stored(context: DiagnosticContext) -> _Stored:
+def _stored_identity(context: DiagnosticContext) -> _Stored:
     try:
         file = context.database()
         standalone = not context.running and file.stands_alone
@@ -56,7 +56,7 @@ class KeyFacts:
     path: str
     site: str = ""  # empty if the key cannot be read
     error: str = ""
-    modes: bool = False  # the error is caused by file permissions
+    wrong_permissions: bool = False  # the error is caused by file permissions
     locked: bool = False  # needs a passphrase that was not given
     protected: bool = False
     stored_site: str = ""  # empty if the database cannot be opened
@@ -71,8 +71,10 @@ def probe_key(context: DiagnosticContext) -> KeyFacts:
     except LockedError:
         return KeyFacts(str(path), locked=True, protected=True)
     except MeshError as error:
-        return KeyFacts(str(path), error=str(error), modes=_has_wrong_permissions(path), protected=protected)
-    return KeyFacts(str(path), site, protected=protected, stored_site=_stored(context).site)
+        return KeyFacts(
+            str(path), error=str(error), wrong_permissions=_has_wrong_permissions(path), protected=protected
+        )
+    return KeyFacts(str(path), site, protected=protected, stored_site=_stored_identity(context).site)
 
 
 def _has_wrong_permissions(path: Path) -> bool:
@@ -89,13 +91,13 @@ def evaluate_key(facts: KeyFacts) -> list[FindingView]:
         todo = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
         return [warned("key", f"{facts.path} was not checked because it needs a passphrase", todo)]
     if facts.error:
-        return [failed("key", facts.error, SEE_HOME if facts.modes else FROM_BACKUP)]
+        return [failed("key", facts.error, SEE_HOME if facts.wrong_permissions else FROM_BACKUP)]
     if facts.stored_site and facts.stored_site != facts.site:
         found = f"{facts.path} belongs to site {facts.site[:8]}, but the database to site {facts.stored_site[:8]}"
         return [failed("key", found, "restore a matching key and database with `meshnode restore FILE`")]
-    kept = "protected by a passphrase" if facts.protected else "no passphrase"
-    whose = ", matches the database" if facts.stored_site else ""
-    return passed("key", f"site {facts.site[:8]}, {kept}{whose}")
+    protection = "protected by a passphrase" if facts.protected else "no passphrase"
+    match = ", matches the database" if facts.stored_site else ""
+    return passed("key", f"site {facts.site[:8]}, {protection}{match}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,9 +123,9 @@ def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
     if not facts.in_home:
         found = "the recovery key is not in this node's home; the mesh's creator should keep it in a safe place"
         return passed("recovery", found)
-    kept = "protected by a passphrase" if facts.protected else "no passphrase"
+    protection = "protected by a passphrase" if facts.protected else "no passphrase"
     todo = f"move {facts.path} off this device to a safe place; you need it to retire a stolen authority"
-    return [warned("recovery", f"the recovery key is still on this device ({facts.path}, {kept})", todo)]
+    return [warned("recovery", f"the recovery key is still on this device ({facts.path}, {protection})", todo)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +134,7 @@ class IdentityFacts:
 
     in_home: str | None  # the incarnation in the home, or None if it is missing
     home_error: str = ""
-    closed: bool = False  # this user may not read that file
+    unreadable: bool = False  # this user may not read that file
     stored: str | None = None  # the incarnation in the database, or None if it cannot be opened
     twin: bool = False  # a peer saw two copies of this device running
     moved: str = ""  # the explanation, if the device was exported from this home
@@ -141,7 +143,7 @@ class IdentityFacts:
 
 def probe_identity(context: DiagnosticContext) -> IdentityFacts:
     """Read the incarnation from both the home and the database."""
-    home, stored, error = context.home, _stored(context), ""
+    home, stored, error = context.home, _stored_identity(context), ""
     mark = read_move_marker(home)
     in_home: bytes | None = None
     try:
@@ -168,7 +170,9 @@ def _identity_problems(facts: IdentityFacts) -> Iterator[FindingView]:
     if facts.moved:
         yield failed("identity", "this device was moved; this copy cannot write or sync", facts.moved)
     if facts.home_error:
-        todo = SEE_HOME if facts.closed else f"restore a backup (`meshnode restore FILE`); or {IDENTITY_CHOICE_HINT}"
+        todo = (
+            SEE_HOME if facts.unreadable else f"restore a backup (`meshnode restore FILE`); or {IDENTITY_CHOICE_HINT}"
+        )
         yield failed("identity", facts.home_error, todo)
     elif facts.stored is not None and facts.stored != facts.in_home:
         why = "is missing" if facts.in_home is None else "does not match it"

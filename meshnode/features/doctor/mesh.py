@@ -40,18 +40,18 @@ def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
         for peer in facts.peers
         if peer.clock_offset_ms is not None and not peer.retired and facts.now_ms - (peer.last_seen_ms or 0) <= FRESH_MS
     ]
-    findings = list(_offsets(reported, facts.now_ms)) + list(_own_clock(facts, reported))
+    findings = list(_peer_clock_problems(reported, facts.now_ms)) + list(_own_clock_problems(facts, reported))
     if not reported:
         return or_passed("clock", findings, "no peer reported its time in the last day; nothing to compare")
     most = max(abs(peer.clock_offset_ms or 0) for peer in reported)
     return or_passed("clock", findings, f"within {most / 1000:.0f} s of {pluralize(len(reported), 'peer')}")
 
 
-def _offsets(reported: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
-    off = [peer for peer in reported if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
+def _peer_clock_problems(reported: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
+    skewed = [peer for peer in reported if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
     # If several peers are all off in the same direction, this device's clock is the likely cause.
-    is_ours_wrong = len(off) == len(reported) > 1 and len({(peer.clock_offset_ms or 0) > 0 for peer in off}) == 1
-    for peer in off:
+    is_ours_wrong = len(skewed) == len(reported) > 1 and len({(peer.clock_offset_ms or 0) > 0 for peer in skewed}) == 1
+    for peer in skewed:
         offset = peer.clock_offset_ms or 0
         when = "is" if peer.linked else f"was, {(now_ms - (peer.last_seen_ms or 0)) // 60_000} min ago,"
         found = f"the clock of {peer.name} ({peer.short}) {when} {offset / 1000:+.0f} s off this device's"
@@ -67,12 +67,12 @@ def _offsets(reported: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]
             yield warned("clock", found, f"{todo}; writes are rejected beyond 300 s")
 
 
-def _own_clock(facts: ClockFacts, reported: Sequence[PeerView]) -> Iterator[FindingView]:
+def _own_clock_problems(facts: ClockFacts, reported: Sequence[PeerView]) -> Iterator[FindingView]:
     """Report an HLC that is ahead of the system clock. The peers' clocks show which of the two is wrong."""
     ahead = facts.hlc_ms - facts.now_ms
     linked = [peer for peer in reported if peer.linked]
-    off = [peer for peer in linked if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
-    if len(off) < len(linked) - len(off):  # most connected peers agree with the local clock
+    skewed = [peer for peer in linked if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
+    if len(skewed) < len(linked) - len(skewed):  # most connected peers agree with the local clock
         if ahead > SKEW_MS:
             found = f"this device's clock agrees with its peers, but its writes are dated {ahead / 1000:.0f} s ahead"
             todo = (
@@ -210,9 +210,9 @@ async def probe_membership(context: DiagnosticContext) -> MembershipFacts:
 def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
     """Check that this device is a member and that the mesh has enough authorities."""
     own = next((member for member in facts.members if member.own), None)
-    rest = [member for member in facts.members if not member.retired]
+    active = [member for member in facts.members if not member.retired]
     role = "none" if own is None else own.role
-    summary = f"{role} of a mesh of {pluralize(len(rest), 'device')}, {pluralize(facts.open_invites, 'open invite')}"
+    summary = f"{role} of a mesh of {pluralize(len(active), 'device')}, {pluralize(facts.open_invites, 'open invite')}"
     return or_passed("membership", (*_own_membership(own), *_authorities(facts), *_invites(facts)), summary)
 
 

@@ -74,11 +74,15 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     """List used and unused interfaces, and warn about problems with the used ones."""
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
-    findings = [finding for each in used for finding in [*_problems(each)] or passed("interfaces", _describe(each))]
-    findings += [finding for each in skipped[:MAX_LISTED] for finding in passed("interfaces", _describe(each))]
+    findings: list[FindingView] = []
+    for interface in used:
+        findings += list(_problems(interface)) or passed("interfaces", _describe(interface))
+    for interface in skipped[:MAX_LISTED]:
+        findings += passed("interfaces", _describe(interface))
     if skipped[MAX_LISTED:]:
         findings += passed("interfaces", f"also not used: {format_list([each.name for each in skipped[MAX_LISTED:]])}")
-    if facts.private or not all(each.loopback for each in used):
+    has_network = any(not each.loopback for each in used)
+    if has_network or facts.private:  # a node that listens only on loopback needs none
         return findings
     todo = "join a network, or add one of the unused interfaces to `allow_interfaces`"
     denied = [each.name for each in skipped if DENY in each.reason]
@@ -87,23 +91,23 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     return [*findings, warned("interfaces", "no network interface is available for discovering other devices", todo)]
 
 
-def _describe(each: InterfaceFacts) -> str:
-    use = f"not used ({each.reason})" if each.reason else "used (loopback)" if each.loopback else "used"
-    multicast = "" if each.reason or each.refused else ", multicast works"
-    return f"{each.name}: {use}{multicast}{'' if each.mtu is None else f', MTU {each.mtu}'}"
+def _describe(interface: InterfaceFacts) -> str:
+    use = f"not used ({interface.reason})" if interface.reason else "used (loopback)" if interface.loopback else "used"
+    multicast = "" if interface.reason or interface.refused else ", multicast works"
+    return f"{interface.name}: {use}{multicast}{'' if interface.mtu is None else f', MTU {interface.mtu}'}"
 
 
-def _problems(each: InterfaceFacts) -> Iterator[FindingView]:
-    if each.refused:
+def _problems(interface: InterfaceFacts) -> Iterator[FindingView]:
+    if interface.refused:
         todo = "add the addresses of devices on that network to `peers`, or add the interface to `deny_interfaces`"
-        yield warned("interfaces", f"{_describe(each)}, but multicast does not work: {each.refused}", todo)
-    if each.mtu is not None and each.mtu < IPV6_MTU and not each.loopback:
-        what = f"{each.name} has an MTU of {each.mtu} bytes, below the IPv6 minimum of {IPV6_MTU}"
+        yield warned("interfaces", f"{_describe(interface)}, but multicast does not work: {interface.refused}", todo)
+    if interface.mtu is not None and interface.mtu < IPV6_MTU and not interface.loopback:
+        what = f"{interface.name} has an MTU of {interface.mtu} bytes, below the IPv6 minimum of {IPV6_MTU}"
         todo = f"raise its MTU; connections need datagrams of {DATAGRAM_BYTES} bytes"
         yield warned("interfaces", what, todo)
-    if not each.up and not each.loopback:
+    if not interface.up and not interface.loopback:
         todo = "plug in its cable or switch it on to discover devices on that network"
-        yield warned("interfaces", f"{each.name} has an address but is disconnected", todo)
+        yield warned("interfaces", f"{interface.name} has an address but is disconnected", todo)
 
 
 @dataclass(frozen=True, slots=True)

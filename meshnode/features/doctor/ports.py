@@ -89,14 +89,19 @@ async def probe_port(context: DiagnosticContext) -> PortFacts:
     return replace(found, foreign=foreign)
 
 
-def _tcp_ports_taken(config: Config, own: int | None) -> tuple[tuple[str, int, str], ...]:
-    """Return the configured TCP ports that a process other than `own` listens on."""
-    named = [("metrics_port", config.metrics_port), ("dashboard_port", config.dashboard_port)]
-    found = [(setting, port, process_at(port, TCP)) for setting, port in named if port and _is_tcp_port_in_use(port)]
+def _tcp_ports_taken(config: Config, node_pid: int | None) -> tuple[tuple[str, int, str], ...]:
+    """Return the setting, port and user of each configured TCP port that a process other than the node listens on.
+
+    While a node runs, a listener whose process cannot be identified is assumed to be that node.
+    """
+    configured = [("metrics_port", config.metrics_port), ("dashboard_port", config.dashboard_port)]
+    found = [
+        (setting, port, process_at(port, TCP)) for setting, port in configured if port and _is_tcp_port_in_use(port)
+    ]
     return tuple(
         (setting, port, _process_label(pid) or "another program")
         for setting, port, pid in found
-        if (own is None or pid not in (None, own))
+        if (node_pid is None or pid not in (None, node_pid))
     )
 
 

@@ -89,9 +89,9 @@ def _unresolved(each: NoticeView) -> FindingView:
 def evaluate_held(facts: TableFacts) -> list[FindingView]:
     """Report events that are held, rejected or missing."""
     unusable = {each.table for each in facts.tables if each.unusable}
-    findings = [_held(table, events, table in unusable) for table, events in facts.waiting.items()]
-    refused = [each for each in facts.lagging if each.reason == REJECTED]
-    findings += [_refused(each, facts.now_ms) for each in refused]
+    findings = [_held_finding(table, events, table in unusable) for table, events in facts.waiting.items()]
+    rejected = [each for each in facts.lagging if each.reason == REJECTED]
+    findings += [_rejected_finding(each, facts.now_ms) for each in rejected]
     others = [each for each in facts.lagging if each.reason not in (HELD, REJECTED)]
     if others:
         groups = format_list([f"{each.table} from {each.name or each.site[:8]} ({each.reason})" for each in others])
@@ -100,20 +100,20 @@ def evaluate_held(facts: TableFacts) -> list[FindingView]:
     return or_passed("held", findings, "no events are held or known to be missing")
 
 
-def _refused(each: LaggingView, now_ms: int) -> FindingView:
+def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
     """Explain rejected events: they are dated too far in the future, or else they exceed a limit."""
-    whose = f"events from {each.name or each.site[:8]} for table {each.table} were rejected and will be resent"
-    taken_ms = each.known[0] - SKEW_MS
-    if taken_ms > now_ms:
+    found = f"events from {group.name or group.site[:8]} for table {group.table} were rejected and will be resent"
+    accepted_from_ms = group.known[0] - SKEW_MS
+    if accepted_from_ms > now_ms:
         todo = (
-            f"they are dated in the future and will be accepted from {date_text(taken_ms, now_ms)}; "
+            f"they are dated in the future and will be accepted from {date_text(accepted_from_ms, now_ms)}; "
             "`meshnode clock` on their author shows how to fix that sooner"
         )
-        return warned("held", whose, f"{todo}; if this device's clock is correct, wait until then")
-    return warned("held", whose, "see `meshnode notices` for the limit they exceed; requesting them does not help")
+        return warned("held", found, f"{todo}; if this device's clock is correct, wait until then")
+    return warned("held", found, "see `meshnode notices` for the limit they exceed; requesting them does not help")
 
 
-def _held(table: str, events: int, unusable: bool) -> FindingView:
+def _held_finding(table: str, events: int, unusable: bool) -> FindingView:
     found = f"{pluralize(events, 'event')} held for table {table}"
     if unusable:
         return warned("held", f"{found}, which cannot be used", "see the `schema` check")
@@ -159,14 +159,14 @@ async def probe_streams(context: DiagnosticContext) -> Sequence[SyncStateView]:
 def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
     """Report stalled or failing delivery streams (profile §8)."""
     reported = list(states)
-    findings = [finding for state in reported for finding in _stream(state)]
+    findings = [finding for state in reported for finding in _stream_problems(state)]
     if not reported:
         return passed("streams", "no other members yet")
     members = {state.site for state in reported}  # bundles have a stream of their own
     return or_passed("streams", findings, f"no delivery problems with {pluralize(len(members), 'member')}")
 
 
-def _stream(state: SyncStateView) -> Iterator[FindingView]:
+def _stream_problems(state: SyncStateView) -> Iterator[FindingView]:
     who = f"{state.name or 'a member'} ({state.short})"
     if state.stuck:
         todo = "`meshnode check --repair` restarts the stream within a minute; see `meshnode sync-state`"

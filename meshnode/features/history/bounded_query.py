@@ -85,5 +85,5 @@ async def _run_here(files: Sequence[DatabaseFile], sql: str, params: Params, lim
 
 def _run_in_child(files: Sequence[DatabaseFile], sql: str, params: Params, limits: QueryLimits) -> Iterator[Result]:
     with closing(LiveQuery(files, sql, params, dict, None, limits)) as query:
-        rows = query.look() or []
+        rows = query.poll() or []
     yield query.columns, rows

@@ -13,7 +13,7 @@ from meshnode.errors import NotFoundError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.history.table_history import Cutoff, TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
-from meshnode.features.tables.row_pages import RowPages, blaming, parse_order
+from meshnode.features.tables.row_pages import RowPages, parse_order, reporting_invalid
 from meshnode.features.tables.time_limit import time_limit
 from meshnode.features.tables.where import Condition
 from meshnode.home.database_file import DatabaseFile
@@ -95,7 +95,7 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
         with closing(source.open_reader()) as reader, reader.snapshot() as tx:
             history = TableHistory(tx, search.table, source.membership(tx))
             order = search.order(history.table)
-            with blaming(search.condition):
+            with reporting_invalid(search.condition):
                 _create_copy(copy, history.table)
                 _matching_numbers(
                     copy, history.table, search, order
@@ -104,7 +104,7 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
             warnings = history.warnings(at_ms)
         if uncertain_rows:
             warnings.append(f"{pluralize(uncertain_rows, 'row')} of the table may be wrong or missing")
-        with blaming(search.condition), time_limit(copy, search.timeout_s):
+        with reporting_invalid(search.condition), time_limit(copy, search.timeout_s):
             copy.execute("CREATE TEMP TABLE meshnode_order (no INTEGER)")
             copy.executemany(
                 "INSERT INTO meshnode_order VALUES (?)", _matching_numbers(copy, history.table, search, order)

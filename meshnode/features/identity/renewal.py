@@ -41,25 +41,25 @@ async def renew(
     """
     from meshnode.features.pairing.invite_join import check_not_expired, pair  # loads QUIC
 
-    asked, called = parse_invite_untrusted(invite), name or home.config.name
-    check_name(called)
-    check_not_expired(asked)
+    parsed, device_name = parse_invite_untrusted(invite), name or home.config.name
+    check_name(device_name)
+    check_not_expired(parsed)
     finish_renewal(home)
-    if _read(home, meta.MESH_ID) != asked.mesh_id:
+    if _read_meta(home, meta.MESH_ID) != parsed.mesh_id:
         raise UsageError("the invite is for another mesh: move this device there with `meshnode join --merge`")
-    former = _read(home, meta.SITE)
+    former = _read_meta(home, meta.SITE)
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
-    joined, addresses = await pair(asked, key, home.config, called, timeout_s, tell)
-    _switch_database(home, asked, joined, addresses)
+    joined, addresses = await pair(parsed, key, home.config, device_name, timeout_s, tell)
+    _switch_database(home, parsed, joined, addresses)
     finish_renewal(home)
     file = database_of(home, key)
     with closing(file.writer()) as database:
         Engine.open(database, environment(file), key)  # writes the manifest under the new key
     if name:
         home.change_setting("name", name)
-    waited_for = "" if joined.membership.retired(former) is not None else site_text(former)
+    site_to_retire = "" if joined.membership.retired(former) is not None else site_text(former)
     return IdentityView(
-        site=site_text(key.site), short=short_text(key.site), name=called, publishing=True, former=waited_for
+        site=site_text(key.site), short=short_text(key.site), name=device_name, publishing=True, former=site_to_retire
     )
 
 
@@ -72,16 +72,17 @@ def finish_renewal(home: Home) -> None:
     if not home.renewed_key_path.exists() or not home.database_path.exists():
         return
     key, file = home.renewed_key(), database_of(home)
-    if _read(home, meta.SITE) == key.site:
+    if _read_meta(home, meta.SITE) == key.site:
+        # An encrypted database's key derives from the site key, so it must change too.
         if file.key not in (None, key.database_key()):
             with closing(file.writer()) as database:
                 database.rekey(key.database_key())
-        home.write_incarnation(_read(home, meta.INCARNATION))
+        home.write_incarnation(_read_meta(home, meta.INCARNATION))
         clear_move_marker(home)
         replace_file(home.renewed_key_path, home.site_key_path)
 
 
-def _read(home: Home, name: str) -> bytes:
+def _read_meta(home: Home, name: str) -> bytes:
     with closing(database_of(home).reader()) as reader, reader.snapshot() as tx:
         return meta.read_bytes(tx, name)
 

@@ -72,12 +72,17 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
             _empty_table(context, tx, number)
         if numbers:
             state = file.state
-            state.existing, state.awaits_peer, state.modified_ms = Existing.MERGE, True, context.env.wall_ms()
+            state.existing = Existing.MERGE
+            state.awaits_peer = True
+            state.modified_ms = context.env.wall_ms()
             adopted_files.save_state(tx, file.no, state)
 
 
 def _empty_table(context: Context, tx: Tx, number: int) -> None:
-    """Remove all but the tombstones that have a token, and so cannot delete an unrelated row of the other mesh."""
+    """Remove a table's rows, events and conflicts from the store.
+
+    Tombstones with a token stay, because they cannot delete an unrelated row of the other mesh.
+    """
     entry = context.tables.numbered(tx, number)
     table, after = context.destination(tx, entry), b""
     while page := row_states.page(tx, number, after, ROWS_LOOKED_AT):
@@ -92,15 +97,18 @@ def _empty_table(context: Context, tx: Tx, number: int) -> None:
 
 def _is_unique_delete(tx: Tx, table: ReplicatedTable | None, key_bytes: bytes) -> bool:
     """Return whether a deleted key is an id with a token, and no row has taken its id since."""
-    key = table and table.has_token and key_values(table, key_bytes)
-    if not table or not key or len(key) > 2 or not key[1]:
+    if table is None or not table.has_token:
         return False
+    key = key_values(table, key_bytes)
+    if not key or len(key) > 2:  # from an earlier primary key, or a composite one
+        return False
+    row_id, token = key
     sql = f"SELECT 1 FROM {table.quoted} WHERE {quote(table.key[0].name)} = ?"  # noqa: S608
-    return tx.execute(sql, key[:1]).fetchone() is None
+    return bool(token) and tx.execute(sql, (row_id,)).fetchone() is None
 
 
 def _references(session: Session) -> set[tuple[str, str]]:
-    """Return each table of a file with each table that it refers to, or may."""
+    """Return (child, parent) pairs of table names: the declared foreign keys, and columns that look like one."""
     with app_file.open_file(session.path) as db, app_file.transaction(db):
         suspects = Suspects(db, session.options.profile).plausible
     declared = {(table.app.name, each.parent) for table in session.tables for each in table.app.references}

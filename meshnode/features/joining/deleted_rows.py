@@ -23,13 +23,16 @@ from meshnode.store.tables.queries import key_of
 
 
 def check_restorable(context: Context, tx: Tx) -> None:
-    """Raise UsageError before a merge if such a row's other values are no longer in the log."""
+    """Raise UsageError if a row was edited after a concurrent delete, and its other values have left the log."""
     for entry, table in _tables(context, tx):
         _restorations(tx, entry, table)
 
 
 def restore_incomplete(context: Context, tx: Tx) -> None:
-    """Undo each delete that an edit outlived. Under one author, the rest of the row would pass for a whole row."""
+    """Give each row that was edited after a concurrent delete its other cells back.
+
+    After the merge, both events have one author, so the edited cells alone would look like a deliberate new row.
+    """
     for entry, table in _tables(context, tx):
         if updates := _restorations(tx, entry, table):
             Rematerializer(context, tx, entry, table).write(updates)
@@ -52,7 +55,7 @@ def _tables(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, ReplicatedTa
 
 
 def _restorations(tx: Tx, entry: TableEntry, table: ReplicatedTable) -> list[RowUpdate]:
-    """Return the updates that give such rows their other cells back. Raises UsageError if those are gone."""
+    """Return the updates that restore rows of which only an edit is left. Raises UsageError if the rest is gone."""
     rows = whole_rows.WholeRows(tx, entry, table)
     states = {key: state for key, state in row_states.resurrected(tx, table.no) if rows.is_incomplete(key, state)}
     updates = []

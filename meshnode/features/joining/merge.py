@@ -8,7 +8,7 @@ from contextlib import closing
 from msgspec.structs import replace
 
 from meshnode.features.backup.backup import backup
-from meshnode.features.joining import home_files, missing_content
+from meshnode.features.joining import home_files, left_behind
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows, switch_mesh
 from meshnode.home.database_file import database_of
@@ -36,7 +36,7 @@ def merge_home(
         while engine.follow_schema():  # row states must be final before they are signed
             pass
         if not leave_content:  # events kept arriving until the node paused
-            context.transact(lambda tx: missing_content.check_none(context, tx))
+            context.transact(lambda tx: left_behind.check_content_present(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
             saved = backup(home_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
         home_files.begin_merge(home, context.mesh_id)

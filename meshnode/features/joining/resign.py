@@ -37,13 +37,14 @@ def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> No
     groups: dict[int, watermarks.Group] = {}
     for page in winners.pages(tx):
         rows = []
-        for each in page:
-            # Superseded events are left out, so a receiver would wait for the rest of a marked changeset.
-            last = _writable_from(context, max(without_mark(hlc_of_rank(each.rank)), tick(last, 0)))
-            event = _sign(context, tx, each, last)
-            rows.append((context.counters.allocate_position(), site_no, each.table_no, each.log_state, event))
-            _replace_rank(tx, each, event)
-            groups.setdefault(each.table_no, watermarks.Group(site_no, each.table_no)).reach(last)
+        for winner in page:
+            # Drop the changeset mark. Superseded events are left out, and a receiver would wait for them.
+            original = without_mark(hlc_of_rank(winner.rank))
+            last = _writable_from(context, max(original, tick(last, 0)))  # one author's clocks must all differ
+            event = _sign(context, tx, winner, last)
+            rows.append((context.counters.allocate_position(), site_no, winner.table_no, winner.log_state, event))
+            _replace_rank(tx, winner, event)
+            groups.setdefault(winner.table_no, watermarks.Group(site_no, winner.table_no)).reach(last)
         event_log.append(tx, rows)
         advance(len(page))
     context.clock = max(context.clock, last)
@@ -75,9 +76,10 @@ def sign_schema(context: Context, tx: Tx, bodies: Sequence[SchemaBody]) -> None:
 def _writable_from(context: Context, hlc: Hlc) -> Hlc:
     """Return the first HLC from `hlc` on at which this site may write. It may once have had a read-only role there."""
     membership, site = context.membership, context.site
-    later = (tick(start, 0) for start in membership.by_site[site].role_starts if start >= hlc)
-    for each in chain([hlc], later):
-        if membership.judge(site, reading := membership.skip_voids(site, each)) is None:
+    after_role_changes = (tick(start, 0) for start in membership.by_site[site].role_starts if start >= hlc)
+    for each in chain([hlc], after_role_changes):
+        reading = membership.skip_voids(site, each)  # past any range that a clock repair has cancelled
+        if membership.judge(site, reading) is None:
             return reading
     raise MembershipError("this device may not write to the other mesh; nothing was changed")
 

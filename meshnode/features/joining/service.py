@@ -14,7 +14,7 @@ from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.engine.apply import content_retry
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.joining import adopted, deleted_rows, foreign_rows, missing_content
+from meshnode.features.joining import adopted, deleted_rows, left_behind
 from meshnode.features.joining.progress import JoinProgress
 from meshnode.features.joining.switch import has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
@@ -69,14 +69,16 @@ class JoinService:
         self._runtime.check_open()
         if not isinstance(invite, str):
             raise UsageError("`invite` must be a string such as `(await node.invite()).invite`")
-        asked = parse_invite_untrusted(invite)
-        if asked.mesh_id == self._runtime.storage.engine.context.mesh_id:
-            return self._already_member(asked.mesh_id, asked.site, merge=merge)
-        check_not_expired(asked)
+        parsed = parse_invite_untrusted(invite)
+        if parsed.mesh_id == self._runtime.storage.engine.context.mesh_id:
+            return self._already_member(parsed.mesh_id, parsed.site, merge=merge)
+        check_not_expired(parsed)
 
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
-            joined, addresses = await pair(asked, key, config, device_name, timeout_s, self._progress.tell)
-            return JoinedMesh(asked.mesh_id, asked.founder, asked.site, joined.records, addresses), joined.inviter_name
+            joined, addresses = await pair(parsed, key, config, device_name, timeout_s, self._progress.tell)
+            return JoinedMesh(
+                parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses
+            ), joined.inviter_name
 
         return await self._join(handshake, name, timeout_s, _Confirmed(merge, leave_members, leave_content))
 
@@ -118,6 +120,7 @@ class JoinService:
         return await self._answer
 
     async def _join(self, handshake: Handshake, name: str, timeout_s: float, confirmed: _Confirmed) -> JoinView:
+        """Pair with the other mesh, and then move the database into it. The move is not cancellable."""
         runtime, device_name = self._runtime, name or self._mesh.own_name
         check_name(device_name)
         if not 0 < timeout_s < math.inf:
@@ -126,7 +129,7 @@ class JoinService:
         assert key is not None
         with self._exclusively():
             await self._check_ready(confirmed)
-            mesh, inviter_name = await self._until_closed(handshake(key, self._mesh.config, device_name))
+            mesh, inviter_name = await self._unless_closed(handshake(key, self._mesh.config, device_name))
             if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
                 return self._already_member(mesh.mesh_id, mesh.inviter, merge=confirmed.merge)
             await self._check_ready(confirmed)  # pairing can take minutes
@@ -148,7 +151,7 @@ class JoinService:
         finally:
             self._progress.begin("")
 
-    async def _until_closed(self, handshake: Awaitable[tuple[JoinedMesh, str]]) -> tuple[JoinedMesh, str]:
+    async def _unless_closed(self, handshake: Awaitable[tuple[JoinedMesh, str]]) -> tuple[JoinedMesh, str]:
         """Run the handshake, and raise ClosedError if the node closes first."""
         pairing, closing = asyncio.ensure_future(handshake), asyncio.ensure_future(self._runtime.closing.wait())
         try:
@@ -173,9 +176,9 @@ class JoinService:
         if (names := [each.name for each in others if each.current]) and not confirmed.leave_members:
             raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
         if not confirmed.leave_members:
-            await storage.transact(foreign_rows.check_none)
+            await storage.transact(left_behind.check_no_foreign_rows)
         if not confirmed.leave_content:
-            await storage.transact(missing_content.check_none)
+            await storage.transact(left_behind.check_content_present)
         for path, problem in problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
         rematched = await asyncio.to_thread(adopted.tables_with_ids, self._adoption.sessions)

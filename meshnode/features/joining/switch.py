@@ -11,7 +11,7 @@ from meshnode.engine.core.ancestry_periods import announce_from_the_start
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import MembershipError
-from meshnode.features.joining import adopted, deleted_rows, foreign_rows, resign, winners
+from meshnode.features.joining import adopted, deleted_rows, left_behind, resign, winners
 from meshnode.model.hlc import ZERO
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
@@ -67,7 +67,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     """
     brings_rows = has_rows(tx)
     adopted.start_over(context, tx, rematched)
-    foreign_rows.remove(context, tx)
+    left_behind.remove_foreign_rows(context, tx)
     _keep_conflict_values(context, tx)
     deleted_rows.restore_incomplete(context, tx)
     reporter.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])

@@ -50,11 +50,13 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
     )
     tx.execute("CREATE TEMP TABLE meshnode_winners (rank PRIMARY KEY, table_no, key, columns, state)")
     tx.executemany(
-        "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged(tx, context.site, advance)
+        "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged_events(tx, context.site, advance)
     )
     for entry in context.tables.known(tx):
         number = context.tables.number(tx, entry)
-        tx.executemany("INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, NULL, ?)", _ranks(tx, number))
+        tx.executemany(
+            "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, NULL, ?)", _state_ranks(tx, number)
+        )
         history = tx.execute(
             "SELECT key, rank, position, state FROM temp.meshnode_history WHERE table_no = ?"
             " ORDER BY key DESC, rank DESC",
@@ -63,7 +65,8 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
         table = _TableWinners(context, tx, entry)
         for key_bytes, events in groupby(history, itemgetter(0)):
             for each in table.of_row(key_bytes, (event[1:] for event in events)):
-                values = (*each[:3], msgspec.msgpack.encode(each.columns, enc_hook=to_extension), each.log_state)
+                columns = msgspec.msgpack.encode(each.columns, enc_hook=to_extension)
+                values = (each.rank, each.table_no, each.key_bytes, columns, each.log_state)
                 tx.execute("INSERT INTO temp.meshnode_winners VALUES (?, ?, ?, ?, ?)", values)
     tx.execute("DROP TABLE temp.meshnode_history")
     return int(tx.execute("SELECT count(*) FROM temp.meshnode_winners").fetchone()[0])
@@ -84,7 +87,8 @@ def pages(tx: Tx) -> Iterator[list[Winner]]:
     tx.execute("DROP TABLE temp.meshnode_winners")
 
 
-def _logged(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Iterator[tuple[int, bytes, Rank, int, int]]:
+def _logged_events(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Iterator[tuple[int, bytes, Rank, int, int]]:
+    """Yield the table number, key, rank, position and state of each logged event that `site` may sign again."""
     sql = "SELECT position, table_no, state, event, id_prefix FROM meshnode_log WHERE state <> ?"
     for position, table_no, state, data, prefix in tx.execute(sql, (event_log.UNRESOLVED,)):
         event = event_log.parse(event_log.checked_bytes(position, data, prefix))
@@ -94,7 +98,7 @@ def _logged(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Iterator[tup
         yield table_no, event.key_bytes, event.rank, position, state
 
 
-def _ranks(tx: Tx, table_no: int) -> Iterator[tuple[int, bytes, Rank, int]]:
+def _state_ranks(tx: Tx, table_no: int) -> Iterator[tuple[int, bytes, Rank, int]]:
     """Yield the ranks in a table's row states, which also name the winning events that were evicted from the log."""
     after = b""
     while page := row_states.page(tx, table_no, after, ROWS_LOOKED_AT):
@@ -120,14 +124,14 @@ class _TableWinners:
         """Yield the winners among a row's events, given from the highest rank down with their log positions."""
         state = row_states.get(self._tx, self._no, key_bytes) or RowState()
         in_state = state.ranks()
-        seen = set[str]()  # the columns that a later event has written
+        overwritten = set[str]()  # the columns that a later event has written
         deleted = False
-        first = True
+        is_latest_write = True
         waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)  # dropped, as `leave_content` confirmed
         for rank, position, log_state in events:
             if (deleted or rank in waiting) and rank not in in_state:
                 continue
-            columns = self._evicted(key_bytes, state, rank) if position is None else self._logged(position)
+            columns = self._evicted_cells(key_bytes, state, rank) if position is None else self._logged_cells(position)
             if columns is None:
                 if state.exists and rank != state.tombstone and log_state == event_log.APPLIED:
                     continue  # `restore_incomplete` undid this delete
@@ -138,17 +142,18 @@ class _TableWinners:
             won = {
                 name: value
                 for name, value in columns.items()
-                if state.columns.get(name) == rank or not (name in seen or self._accepts(name, value))
+                if state.columns.get(name) == rank or not (name in overwritten or self._accepts(name, value))
             }
-            seen.update(columns)
-            if won or rank in in_state or (first and log_state == event_log.HELD):
+            overwritten.update(columns)
+            # Even without cells, a write may be what makes the row exist. A held row has no state to say so.
+            if won or rank in in_state or (is_latest_write and log_state == event_log.HELD):
                 yield Winner(rank, self._no, key_bytes, won, log_state)
-            first = False
+            is_latest_write = False
 
     def _accepts(self, name: str, value: Any) -> bool:
         return self._table is not None and self._table.accepts(name, value)
 
-    def _logged(self, position: int) -> Columns:
+    def _logged_cells(self, position: int) -> Columns:
         """Return a logged event's cells under the current column names, or None for a delete."""
         event = event_log.read_row(self._tx, position)
         assert event is not None
@@ -158,7 +163,7 @@ class _TableWinners:
             return event.columns
         return with_current_names(event.columns, self._table.aliases)
 
-    def _evicted(self, key_bytes: bytes, state: RowState, rank: Rank) -> Columns:
+    def _evicted_cells(self, key_bytes: bytes, state: RowState, rank: Rank) -> Columns:
         """Read from the table the cells that an evicted event still wins, or return None if it was the delete."""
         if rank == state.tombstone:
             return None

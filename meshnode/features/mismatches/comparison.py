@@ -120,7 +120,7 @@ def _compare_columns(report: MismatchBuilder, ours: TableDefinition, theirs: Tab
     remote = {column.name: column for column in _visible(theirs.columns)}
     for name, column in local.items():
         if name in remote and _affinity(column) is not _affinity(remote[name]):
-            yield _other_type(report, column, remote[name])
+            yield _type_mismatch(report, column, remote[name])
     only_here = [column for name, column in local.items() if name not in remote]
     only_there = [column for name, column in remote.items() if name not in local]
     # A table that only stores an adopted table's rows has the columns of every version of the application.
@@ -131,12 +131,12 @@ def _compare_columns(report: MismatchBuilder, ours: TableDefinition, theirs: Tab
     for column in only_here:
         other = _counterpart(column, only_there)
         if other is None:
-            yield _one_sided(report, column, remote.values(), is_here=True)
+            yield _missing_column(report, column, remote.values(), is_here=True)
         else:
             only_there.remove(other)
-            yield _other_name(report, column, other)
+            yield _name_mismatch(report, column, other)
     for column in only_there:
-        yield _one_sided(report, column, local.values(), is_here=False)
+        yield _missing_column(report, column, local.values(), is_here=False)
 
 
 def _counterpart(column: ColumnDefinition, candidates: Sequence[ColumnDefinition]) -> ColumnDefinition | None:
@@ -153,7 +153,7 @@ def _is_renamed(one: ColumnDefinition, other: ColumnDefinition) -> bool:
     return not {one.name, *one.former_names}.isdisjoint((other.name, *other.former_names))
 
 
-def _other_name(report: MismatchBuilder, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
+def _name_mismatch(report: MismatchBuilder, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
     """Report a column that the devices name differently, and advise the one with the older name to rename it."""
     if _is_renamed(ours, theirs):
         message = f"column {quoted(ours.name)} is named {quoted(theirs.name)} on {report.device}"
@@ -175,10 +175,13 @@ def _other_name(report: MismatchBuilder, ours: ColumnDefinition, theirs: ColumnD
     return report.mismatch("name", message, advice, column=ours.name, here=here, there=there, elsewhere=elsewhere)
 
 
-def _one_sided(
+def _missing_column(
     report: MismatchBuilder, column: ColumnDefinition, others: Iterable[ColumnDefinition], *, is_here: bool
 ) -> MismatchView:
-    """Report a column that only one device has. `others` are the columns of the device that lacks it."""
+    """Report a column that only one device has. `others` are the columns of the device that lacks it.
+
+    If one of those used to have this name, that device has merged two columns by a rename.
+    """
     has, lacks = (HERE, report.device) if is_here else (report.device, HERE)
     here, there = (_column_text(column), "") if is_here else ("", _column_text(column))
     merged = next((other for other in others if _is_renamed(column, other)), None)
@@ -192,7 +195,7 @@ def _one_sided(
     return report.mismatch("name", message, advice, column=column.name, here=here, there=there, elsewhere=not is_here)
 
 
-def _other_type(report: MismatchBuilder, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
+def _type_mismatch(report: MismatchBuilder, ours: ColumnDefinition, theirs: ColumnDefinition) -> MismatchView:
     message = (
         f"column {quoted(ours.name)} is {ours.type or 'untyped'} on {HERE} and {theirs.type or 'untyped'} on "
         f"{report.device}, so they may store a value differently"

@@ -12,7 +12,7 @@ from meshnode.api.views.schema import MismatchView
 from meshnode.errors import CorruptStateError
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
 from meshnode.features.adoption.migrations.report import is_behind
-from meshnode.features.definitions.describe import definition_of
+from meshnode.features.definitions.compatibility import definition_of
 from meshnode.features.mismatches.comparison import HERE, MismatchBuilder, compare, describe, name_of
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to
 from meshnode.model.formatting import pluralize, quoted
@@ -42,11 +42,11 @@ def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
         ours, unusable = _own_tables(mesh, published.get(mesh.own, {}))
         in_files = {name for tables in (ours, *published.values()) for name, each in tables.items() if each.file}
         for member in mesh.others():
-            if member.cutoff is None and (member.site in published or _negotiated(mesh, member.site)):
+            if member.cutoff is None and (member.site in published or _supports_definitions(mesh, member.site)):
                 theirs = published.get(member.site, {})
                 # A device that only stores the rows of an adopted table publishes no definition of it.
                 comparable = {name: each for name, each in ours.items() if name in theirs or name not in in_files}
-                found += _with_member(mesh, member.site, comparable, theirs, schemas)
+                found += _mismatches_with(mesh, member.site, comparable, theirs, schemas)
         found += mismatches_from_events(mesh, published)
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
         return found
@@ -63,7 +63,7 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
     return by_site
 
 
-def _negotiated(mesh: MeshSnapshot, site: bytes) -> bool:
+def _supports_definitions(mesh: MeshSnapshot, site: bytes) -> bool:
     """Return whether the member would publish its tables if it had any."""
     offered = mesh.peer_states.get(site, PeerState()).offered
     return offered is not None and FEATURE_SCHEMA in offered.features
@@ -84,7 +84,7 @@ def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]
     return tables, unusable
 
 
-def _with_member(
+def _mismatches_with(
     mesh: MeshSnapshot, site: bytes, all_ours: Tables, all_theirs: Tables, schemas: Callable[[], MeshSchema]
 ) -> Iterator[MismatchView]:
     """Yield the mismatches with one member, in the tables that the two devices are meant to sync."""
@@ -103,9 +103,9 @@ def _with_member(
         sides = [each for each in (ours, theirs) if each is not None]
         report = MismatchBuilder(name, site_text(site), mesh.name_of(site), adopted=any(each.file for each in sides))
         if name in respelled and theirs is not None and not theirs.removed:
-            found = [_other_case(report, respelled[name])]
+            found = [_case_mismatch(report, respelled[name])]
         elif ours is None or theirs is None or ours.removed or theirs.removed:
-            found = list(_one_sided(report, ours, theirs))
+            found = list(_missing_table(report, ours, theirs))
         else:
             found = list(compare(report, ours, theirs))
         if found and all(map(is_exchanged, sides)):
@@ -113,13 +113,13 @@ def _with_member(
             yield from (replace(each, fix_elsewhere=True) if must_upgrade else each for each in found)
 
 
-def _other_case(report: MismatchBuilder, theirs: str) -> MismatchView:
+def _case_mismatch(report: MismatchBuilder, theirs: str) -> MismatchView:
     message = f"{report.device} has {quoted(theirs)}, which is another table because names are case-sensitive"
     advice = "on one of the devices, remove the table, rename it in SQL and add it under the other name"
     return report.mismatch("name", message, advice, here=report.table, there=theirs)
 
 
-def _one_sided(
+def _missing_table(
     report: MismatchBuilder, ours: TableDefinition | None, theirs: TableDefinition | None
 ) -> Iterator[MismatchView]:
     """Report a table that one device has and the other lacks or removed."""
@@ -152,6 +152,7 @@ def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Contain
     tables, adopted = TableNumbers(), pending_rows.adopted_tables(mesh.tx)
 
     def reporter(entry: TableEntry, site: bytes | None) -> MismatchBuilder | None:
+        """Return a builder for a site's mismatches in a table, or None if they are irrelevant or reported already."""
         if not mesh.policy.takes(entry.schema, entry.name, entry.table_class):
             return None
         if site is None:
@@ -164,14 +165,14 @@ def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Contain
         entry = tables.numbered(mesh.tx, ignored.table_no)
         is_current = entry.registered and ignored.last_ms >= mesh.now_ms - RECENT_MS
         if is_current and not is_internal(ignored.name) and (report := reporter(entry, ignored.site)):
-            yield _ignored(report, ignored)
+            yield _ignored_column(report, ignored)
     for site, table_no, events in held.held_groups(mesh.tx):
         if report := reporter(tables.numbered(mesh.tx, table_no), site):
             message = f"{report.device} has it and {HERE} does not, so it holds {pluralize(events, 'event')}"
             yield report.mismatch("table", message, f"add the table on {HERE}, or leave it out of `scope`")
 
 
-def _ignored(report: MismatchBuilder, ignored: held.IgnoredColumn) -> MismatchView:
+def _ignored_column(report: MismatchBuilder, ignored: held.IgnoredColumn) -> MismatchView:
     name = ignored.name
     column = "further columns" if name == held.OTHER_COLUMNS else f"column {quoted(name)}"
     message = f"{report.device} writes {column}, and {HERE} has ignored {pluralize(ignored.values, 'value')} of it"

@@ -49,19 +49,21 @@ def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
     """
     from meshnode.features.pairing.invite_validation import cannot_admit_reason, consume  # loads the engine
 
-    candidate = _named(candidates(tx, context.env.wall_ms()), named)
+    candidate = _find_candidate(candidates(tx, context.env.wall_ms()), named)
     if not approve:
         invite_store.invalidate(tx, candidate.invite_id)
         return candidate
-    cannot = cannot_admit_reason(context, candidate.public_key)
-    if cannot is not None:
-        why = "it was retired from the mesh" if cannot is CloseCode.RETIRED else "this device is not allowed to add it"
+    rejection = cannot_admit_reason(context, candidate.public_key)
+    if rejection is not None:
+        why = (
+            "it was retired from the mesh" if rejection is CloseCode.RETIRED else "this device is not allowed to add it"
+        )
         raise PairingError(f"cannot approve {short_text(candidate.site)}: {why}")
     consume(context, tx, candidate.invite_id, candidate.public_key, candidate.name)
     return candidate
 
 
-def _named(waiting: list[Candidate], named: str) -> Candidate:
+def _find_candidate(waiting: list[Candidate], named: str) -> Candidate:
     # Match ids first: a joiner chooses its name, and must not be able to shadow another's id.
     found = [each for each in waiting if named in (short_text(each.site), site_text(each.site))]
     found = found or [each for each in waiting if each.name == named]

@@ -43,8 +43,8 @@ class FrameStream:
     def __init__(self, link: PairingLink, limit: int, most: int) -> None:
         self._reader = FrameReader(limit)
         self._queue: asyncio.Queue[bytes | Exception] = asyncio.Queue()
-        self._most = most
-        self._taken = 0
+        self._max_frames = most
+        self._received = 0
         self._link = link
         link.on_closed = self._closed
         link.on_control = self._received_untrusted
@@ -65,8 +65,8 @@ class FrameStream:
     def _received_untrusted(self, data: bytes) -> None:
         try:
             for cbor in self._reader.feed(data):
-                self._taken += 1
-                if self._taken > self._most:
+                self._received += 1
+                if self._received > self._max_frames:
                     raise ProtocolError("too many pairing frames")
                 self._queue.put_nowait(cbor)
         except ProtocolError as error:

@@ -80,7 +80,7 @@ def parse_invite_untrusted(text: str) -> Invite:
     compact = "".join(_QUOTED_LINE.sub("", text).split()).strip(_PUNCTUATION).lower()
     if not compact.startswith(PREFIX):
         raise InviteError(f"an invite must begin with {PREFIX}")
-    body = _checked(compact.removeprefix(PREFIX).rstrip("="))
+    body = _decode_checked(compact.removeprefix(PREFIX).rstrip("="))
     try:
         fields = cbor.decode_untrusted(body)
     except CodecError as error:
@@ -92,7 +92,7 @@ def parse_invite_untrusted(text: str) -> Invite:
     return _invite_of(fields)
 
 
-def _checked(encoded: str) -> bytes:
+def _decode_checked(encoded: str) -> bytes:
     """Decode the base32 text, and return it without its checksum. Raises InviteError if it was mistyped."""
     try:
         data = base64.b32decode(encoded.upper() + "=" * (-len(encoded) % 8))

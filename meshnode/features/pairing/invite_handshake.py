@@ -38,7 +38,7 @@ DECLINED: Final = "declined"  # close reason after the user denied it
 ASKED_S = 2.0  # delay after which the joiner reports that it may be waiting for approval
 # Close codes after which the joiner retries immediately.
 _LOST = frozenset({None, CloseCode.DUPLICATE, CloseCode.LIMIT, CloseCode.SHUTTING_DOWN})
-_LOOK_S = 1.0  # polling interval for the user's decision
+_POLL_S = 1.0  # polling interval for the user's decision
 _MINUTE_MS = 60_000
 _FRAMES = 4  # limit on received frames; the handshake has two each way
 
@@ -76,20 +76,20 @@ class UnknownInvites:
 
 
 def run_inviter(
-    link: PairingLink, ends: PairingParties, store: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
+    link: PairingLink, parties: PairingParties, store: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
 ) -> Coroutine[Any, Any, bytes | None]:
     """Start reading, and return a coroutine that runs the inviter's side and closes the connection.
 
     Its result is the admitted public key, or None. Call this as the connection is handed over, because the joiner's
     first frame may already be there.
     """
-    return _invite(link, FrameStream(link, HELLO_BYTES, _FRAMES), ends, store, name, nonce, unknown)
+    return _run_inviter(link, FrameStream(link, HELLO_BYTES, _FRAMES), parties, store, name, nonce, unknown)
 
 
-async def _invite(
+async def _run_inviter(
     link: PairingLink,
     frames: FrameStream,
-    ends: PairingParties,
+    parties: PairingParties,
     store: InviteStore,
     name: str,
     nonce: bytes,
@@ -100,13 +100,13 @@ async def _invite(
     code, reason = CloseCode.NOT_AUTHENTICATED, _REFUSAL
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
-            outcome = await _admit(frames, Inviter(ends, nonce), store, ends, name, unknown, deadline)
+            outcome = await _admit(frames, Inviter(parties, nonce), store, parties, name, unknown, deadline)
             if isinstance(outcome, PendingApproval):
                 reason = WAITING
             elif isinstance(outcome, str):
                 reason = outcome
             elif outcome is None:
-                admitted = ends.joiner_public_key
+                admitted = parties.joiner_public_key
                 code, reason = CloseCode.DONE, ""
                 await frames.next()  # wait for the joiner to close; another frame or a timeout also ends it
             else:
@@ -127,30 +127,30 @@ async def _admit(
     frames: FrameStream,
     inviter: Inviter,
     store: InviteStore,
-    ends: PairingParties,
+    parties: PairingParties,
     name: str,
     unknown: UnknownInvites,
     deadline: asyncio.Timeout,
 ) -> CloseCode | PendingApproval | Literal["declined"] | None:
     """Check the joiner's invite and proof. Return None if it was admitted, and otherwise why not."""
-    named = inviter.receive_untrusted(await frames.next())
-    assert isinstance(named, InviteIdentified)
-    refused = await store.refusal(named.invite_id, ends.joiner_public_key)
+    hello = inviter.receive_untrusted(await frames.next())
+    assert isinstance(hello, InviteIdentified)
+    refused = await store.refusal(hello.invite_id, parties.joiner_public_key)
     if refused is not None:
         if refused is CloseCode.NOT_AUTHENTICATED and not unknown.may_answer():
             await frames.next()  # stall until the joiner gives up or times out, to slow down guessing
         return refused
     frames.send(inviter.opened())
-    claimed = inviter.receive_untrusted(await frames.next())
-    assert isinstance(claimed, ProofReceived)
-    answer = await store.settle(claimed.invite_id, claimed.proof, claimed.name)
+    proof_message = inviter.receive_untrusted(await frames.next())
+    assert isinstance(proof_message, ProofReceived)
+    answer = await store.settle(proof_message.invite_id, proof_message.proof, proof_message.name)
     if isinstance(answer, PendingApproval):
         # Wait a little for the user's approval. If it takes longer, the joiner connects again.
         until = asyncio.get_running_loop().time() + CONFIRM_HOLD_S
         deadline.reschedule(until + HANDSHAKE_S)
-        if await _decided(frames, store, claimed.invite_id, until):
-            answer = await store.settle(claimed.invite_id, claimed.proof, claimed.name)
-            if answer is CloseCode.NOT_AUTHENTICATED:
+        if await _wait_for_decision(frames, store, proof_message.invite_id, until):
+            answer = await store.settle(proof_message.invite_id, proof_message.proof, proof_message.name)
+            if answer is CloseCode.NOT_AUTHENTICATED:  # the proof was valid, so the user has denied it
                 return DECLINED
     if not isinstance(answer, InviterReply):
         return answer
@@ -158,14 +158,14 @@ async def _admit(
     return None
 
 
-async def _decided(frames: FrameStream, store: InviteStore, invite_id: bytes, until: float) -> bool:
+async def _wait_for_decision(frames: FrameStream, store: InviteStore, invite_id: bytes, until: float) -> bool:
     """Return whether the user decided before `until`. The joiner may disconnect, but must not send a frame."""
     clock = asyncio.get_running_loop().time
     incoming = asyncio.ensure_future(frames.next())
     decision: asyncio.Future[bool] | None = None
     try:
         while clock() < until:
-            decision = asyncio.ensure_future(store.decided(invite_id, min(_LOOK_S, until - clock())))
+            decision = asyncio.ensure_future(store.decided(invite_id, min(_POLL_S, until - clock())))
             await asyncio.wait({incoming, decision}, return_when=asyncio.FIRST_COMPLETED)
             if incoming.done():
                 incoming.result()  # raises if the connection closed
@@ -179,7 +179,7 @@ async def _decided(frames: FrameStream, store: InviteStore, invite_id: bytes, un
 
 async def run_joiner(
     link: PairingLink,
-    ends: PairingParties,
+    parties: PairingParties,
     invite: Invite,
     *,
     key: SiteKey,
@@ -195,12 +195,12 @@ async def run_joiner(
     """
     frames = FrameStream(link, FRAME_BYTES, _FRAMES)
     code, reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
-    asked: asyncio.TimerHandle | None = None
+    approval_timer: asyncio.TimerHandle | None = None
     try:
         async with asyncio.timeout(PAIRING_S):
             if link.site != invite.site:
                 raise PairingError("a device other than the inviter answered; the invite was not sent to it")
-            joiner = Joiner(invite, ends, key, name, random_bytes(NONCE_BYTES))
+            joiner = Joiner(invite, parties, key, name, random_bytes(NONCE_BYTES))
             frames.send(joiner.hello())
             while True:
                 step = joiner.receive_untrusted(await frames.next(), now_ms())
@@ -208,7 +208,8 @@ async def run_joiner(
                     code, reason = CloseCode.DONE, ""
                     return step
                 frames.send(step)
-                asked = asyncio.get_running_loop().call_later(ASKED_S, on_asked)
+                # A slow reply to our proof suggests that the inviter is asking its user.
+                approval_timer = asyncio.get_running_loop().call_later(ASKED_S, on_asked)
     except ProtocolError as error:
         code, reason = error.code, str(error)
         raise PairingError(f"the inviter broke the pairing protocol: {error}") from error
@@ -217,8 +218,8 @@ async def run_joiner(
     except TimeoutError as error:
         raise UnansweredError("the inviter did not answer in time: try again", asked=False) from error
     finally:
-        if asked is not None:
-            asked.cancel()
+        if approval_timer is not None:
+            approval_timer.cancel()
         link.close(code, reason)
 
 

@@ -51,15 +51,15 @@ async def join(
     UsageError if `home` already contains a node, and BusyError if another process is using it.
     """
     device = home if isinstance(home, Home) else Home(Path(home))
-    asked, called = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
-    check_name(called)
-    check_not_expired(asked)
+    parsed, device_name = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
+    check_name(device_name)
+    check_not_expired(parsed)
     require_extra(device.config)
     device.refuse_founded()
     device.prepare()
     with await acquire_lock(device.lock_path, "join"):
         device.begin(JOINING)  # checks again under the lock
-        return await _join(device, asked, called, timeout_s, tell)
+        return await _join(device, parsed, device_name, timeout_s, tell)
 
 
 async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: ProgressCallback) -> JoinView:
@@ -93,9 +93,9 @@ async def pair(
     It is repeated after a lost connection, and while the inviter's user has yet to approve this device.
     """
     require_enabled(config)
-    search, undecided = InviterSearch(invite, key, config), ""
+    search, last_error = InviterSearch(invite, key, config), ""
     who = f"this device is {name!r}, site {short_text(key.site)}"
-    asked = _Once(tell, f"waiting for the other device, which may require approval: {who}")
+    announce_waiting = _Once(tell, f"waiting for the other device, which may require approval: {who}")
     clock = asyncio.get_running_loop().time
     deadline = clock() + timeout_s  # for finding the inviter; the handshake has its own timeout
     async with search.running():
@@ -103,16 +103,17 @@ async def pair(
             try:
                 async with asyncio.timeout_at(deadline):
                     link = await search.reach()
-                return await _handshake(link, invite, key, name, asked), _addresses_to_keep(link, invite)
+                return await _handshake(link, invite, key, name, announce_waiting), _addresses_to_keep(link, invite)
             except TimeoutError:
-                raise PairingError(undecided or search.unreachable()) from None
+                raise PairingError(last_error or search.unreachable()) from None
             except UnansweredError as error:
-                undecided = str(error)
+                last_error = str(error)
                 if error.asked:  # wait for approval until the invite expires
-                    undecided = "the invite expired before the inviter approved this device: ask for a new one"
+                    last_error = "the invite expired before the inviter approved this device: ask for a new one"
                     deadline = clock() + max(0.0, (invite.expires_ms - wall_ms()) / 1000)
             except PairingError as error:
-                if asked.called and error.refusal is CloseCode.NOT_AUTHENTICATED:
+                # A denial invalidates the invite, so a refusal after waiting for approval probably means one.
+                if announce_waiting.called and error.refusal is CloseCode.NOT_AUTHENTICATED:
                     raise PairingError(DECLINED_MESSAGE) from error
                 raise
             await asyncio.sleep(AGAIN_S)
@@ -124,10 +125,10 @@ def _addresses_to_keep(link: Link, invite: Invite) -> tuple[str, ...]:
     return quic if invite.iroh is None else (*quic, invite.iroh.text())
 
 
-def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callable[[], None]) -> Awaitable[Joined]:
-    ends = PairingParties(invite.mesh_id, invite.site, link.spki, key.public_key, link.own_spki)
+def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, on_asked: Callable[[], None]) -> Awaitable[Joined]:
+    parties = PairingParties(invite.mesh_id, invite.site, link.spki, key.public_key, link.own_spki)
     return run_joiner(
-        link, ends, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=asked
+        link, parties, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=on_asked
     )
 
 

@@ -82,12 +82,12 @@ def founder_public_key(engine: Engine) -> bytes:
 def decide(engine: Engine, named: str, *, approve: bool) -> CandidateView:
     """Approve or deny a candidate in a new transaction."""
     context = engine.context
-    return _view(context.transact(lambda tx: approval.decide(context, tx, named, approve=approve)))
+    return _candidate_view(context.transact(lambda tx: approval.decide(context, tx, named, approve=approve)))
 
 
 def pending_candidates(tx: Tx, now_ms: int) -> list[CandidateView]:
     """Return the candidates awaiting approval."""
-    return [_view(each) for each in approval.candidates(tx, now_ms)]
+    return [_candidate_view(each) for each in approval.candidates(tx, now_ms)]
 
 
 def open_invites(tx: Tx, now_ms: int) -> list[OpenInviteView]:
@@ -99,8 +99,8 @@ def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:
     """Withdraw an invite in a new transaction. Raises UsageError for a malformed id."""
     from meshnode.features.pairing.invite_validation import withdraw as withdraw_invite  # loads the engine
 
-    context, named = engine.context, _id_bytes(invite_id)
-    return _open_view(context.transact(lambda tx: withdraw_invite(context, tx, named)))
+    context, raw_id = engine.context, _id_bytes(invite_id)
+    return _open_view(context.transact(lambda tx: withdraw_invite(context, tx, raw_id)))
 
 
 def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -> InvitedView:
@@ -108,9 +108,9 @@ def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -
     invite = invite_store.get(tx, _id_bytes(invite_id))
     if invite is None:
         return InvitedView(state="expired")  # expired invites are deleted when a new one is created
-    who = _who(invite)
+    who = _candidate_of(invite)
     if invite.consumed_by is not None:
-        return InvitedView(state="joined", who=_joined(membership, invite.consumed_by, invite))
+        return InvitedView(state="joined", who=_joined_view(membership, invite.consumed_by, invite))
     if invite.withdrawn:
         return InvitedView(state="withdrawn", who=who)
     if invite.tries >= INVITE_TRIES:  # denying a device uses up all the tries
@@ -122,15 +122,15 @@ def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -
 
 def _id_bytes(text: str) -> bytes:
     try:
-        named = bytes.fromhex(text)
+        raw = bytes.fromhex(text)
     except ValueError:
-        named = b""
-    if len(named) != INVITE_ID_BYTES:
+        raw = b""
+    if len(raw) != INVITE_ID_BYTES:
         raise UsageError(f"invalid invite id {quoted(text)}: expected {2 * INVITE_ID_BYTES} hex digits")
-    return named
+    return raw
 
 
-def _joined(membership: Membership, public_key: bytes, invite: StoredInvite) -> CandidateView:
+def _joined_view(membership: Membership, public_key: bytes, invite: StoredInvite) -> CandidateView:
     site = site_id_of(public_key)
     member = membership.by_site.get(site)
     name = member.name if member is not None else invite.candidate_name
@@ -138,18 +138,18 @@ def _joined(membership: Membership, public_key: bytes, invite: StoredInvite) -> 
 
 
 def _open_view(invite: StoredInvite) -> OpenInviteView:
-    named, who = invite.invite_id.hex(), _who(invite)
+    hex_id, who = invite.invite_id.hex(), _candidate_of(invite)
     return OpenInviteView(
-        id=named, expires_ms=invite.expires_ms, confirm=bool(invite.confirm), who=who, role=invite.role
+        id=hex_id, expires_ms=invite.expires_ms, confirm=bool(invite.confirm), who=who, role=invite.role
     )
 
 
-def _who(invite: StoredInvite) -> CandidateView | None:
+def _candidate_of(invite: StoredInvite) -> CandidateView | None:
     candidate = approval.Candidate.of(invite)
-    return None if candidate is None else _view(candidate)
+    return None if candidate is None else _candidate_view(candidate)
 
 
-def _view(candidate: approval.Candidate) -> CandidateView:
+def _candidate_view(candidate: approval.Candidate) -> CandidateView:
     return CandidateView(
         site=site_text(candidate.site),
         short=short_text(candidate.site),

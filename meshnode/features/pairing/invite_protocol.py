@@ -52,7 +52,7 @@ class Joined(msgspec.Struct, frozen=True):
 InviterStep: TypeAlias = InviteIdentified | ProofReceived
 
 
-class _Inviting(Enum):
+class _InviterState(Enum):
     HELLO = auto()  # waits for pair-hello
     NAMED = auto()  # the invite is being looked up
     PAIR = auto()  # waits for pair
@@ -63,43 +63,43 @@ class _Inviting(Enum):
 class Inviter:
     """The inviter's side. The parties' identities come from TLS, and invites from the store."""
 
-    def __init__(self, ends: PairingParties, nonce: bytes) -> None:
-        self._ends = ends
+    def __init__(self, parties: PairingParties, nonce: bytes) -> None:
+        self._parties = parties
         self._nonce = nonce
-        self._state = _Inviting.HELLO
+        self._state = _InviterState.HELLO
         self._joiner_nonce = b""
         self._invite_id = b""
 
     def receive_untrusted(self, cbor: bytes) -> InviterStep:
         """Process a frame from the joiner. Raises ProtocolError if it is out of order."""
         frame = decode_pairing_untrusted(cbor)
-        if self._state is _Inviting.HELLO and isinstance(frame, PairHello):
-            self._state = _Inviting.NAMED
+        if self._state is _InviterState.HELLO and isinstance(frame, PairHello):
+            self._state = _InviterState.NAMED
             self._joiner_nonce, self._invite_id = frame.nonce, frame.invite
             return InviteIdentified(frame.invite)
-        if self._state is _Inviting.PAIR and isinstance(frame, Pair):
-            self._state = _Inviting.CLAIMED
-            t = transcript(self._ends, self._nonce, self._joiner_nonce)
-            proof = Proof(self._ends, t, frame.public_key, frame.mac, frame.sig)
+        if self._state is _InviterState.PAIR and isinstance(frame, Pair):
+            self._state = _InviterState.CLAIMED
+            t = transcript(self._parties, self._nonce, self._joiner_nonce)
+            proof = Proof(self._parties, t, frame.public_key, frame.mac, frame.sig)
             return ProofReceived(self._invite_id, proof, frame.name)
         raise ProtocolError("unexpected pairing frame")
 
     def opened(self) -> bytes:
         """Return `pair-open`, once the invite is found to be usable."""
-        self._advance(_Inviting.NAMED, _Inviting.PAIR)
+        self._advance(_InviterState.NAMED, _InviterState.PAIR)
         return encode_frame(PairOpen(nonce=self._nonce))
 
     def paired(self, mac: bytes, records: tuple[bytes, ...], name: str) -> bytes:
         """Return `paired`, once the vouch is durable."""
-        self._advance(_Inviting.CLAIMED, _Inviting.DONE)
+        self._advance(_InviterState.CLAIMED, _InviterState.DONE)
         return encode_frame(Paired(mac=mac, records=records, name=name))
 
-    def _advance(self, expected: _Inviting, following: _Inviting) -> None:
+    def _advance(self, expected: _InviterState, following: _InviterState) -> None:
         assert self._state is expected
         self._state = following
 
 
-class _Joining(Enum):
+class _JoinerState(Enum):
     START = auto()
     OPEN = auto()  # waits for pair-open
     PAIRED = auto()  # waits for paired
@@ -109,36 +109,37 @@ class _Joining(Enum):
 class Joiner:
     """The joiner's side. It accepts `paired` only with a valid proof and records that make it a member."""
 
-    def __init__(self, invite: Invite, ends: PairingParties, key: SiteKey, name: str, nonce: bytes) -> None:
+    def __init__(self, invite: Invite, parties: PairingParties, key: SiteKey, name: str, nonce: bytes) -> None:
         if len(name.encode()) > LABEL_BYTES:
             raise PairingError(f"a device name must be at most {LABEL_BYTES} bytes")
         self._invite = invite
-        self._ends = ends
+        self._parties = parties
         self._key = key
         self._name = name
         self._nonce = nonce
         self._transcript = b""
-        self._state = _Joining.START
+        self._state = _JoinerState.START
 
     def hello(self) -> bytes:
         """Return `pair-hello`, which identifies the invite."""
-        assert self._state is _Joining.START
-        self._state = _Joining.OPEN
+        assert self._state is _JoinerState.START
+        self._state = _JoinerState.OPEN
         return encode_frame(PairHello(invite=self._invite.invite_id, nonce=self._nonce))
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | Joined:
         """Process a frame and return the reply or the result. Raises ProtocolError or PairingError."""
         frame = decode_pairing_untrusted(cbor)
-        if self._state is _Joining.OPEN and isinstance(frame, PairOpen):
-            self._state = _Joining.PAIRED
+        if self._state is _JoinerState.OPEN and isinstance(frame, PairOpen):
+            self._state = _JoinerState.PAIRED
             return self._pair(frame.nonce)
-        if self._state is _Joining.PAIRED and isinstance(frame, Paired):
-            self._state = _Joining.DONE
+        if self._state is _JoinerState.PAIRED and isinstance(frame, Paired):
+            self._state = _JoinerState.DONE
             return self._joined_untrusted(frame, now_ms)
         raise ProtocolError("unexpected pairing frame")
 
-    def _pair(self, nonce_i: bytes) -> bytes:
-        self._transcript = transcript(self._ends, nonce_i, self._nonce)
+    def _pair(self, inviter_nonce: bytes) -> bytes:
+        """Return the `pair` frame, which proves that this device has the invite's secret and its own site key."""
+        self._transcript = transcript(self._parties, inviter_nonce, self._nonce)
         mac = joiner_mac(self._invite.secret, self._transcript)
         sig = joiner_signature(self._key, self._transcript)
         return encode_frame(Pair(public_key=self._key.public_key, name=self._name, mac=mac, sig=sig))

@@ -45,7 +45,7 @@ class StoredInvite:
         """Whether the user withdrew the invite."""
         return self.tries >= _WITHDRAWN
 
-    def asks(self, now_ms: int) -> bool:
+    def awaits_approval(self, now_ms: int) -> bool:
         """Return whether a candidate is awaiting approval."""
         return self.open(now_ms) and self.candidate is not None
 
@@ -98,7 +98,7 @@ def awaiting_approval(tx: Tx, now_ms: int) -> list[StoredInvite]:
     rows = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_invites WHERE candidate IS NOT NULL ORDER BY candidate_ms, invite_id"  # noqa: S608
     ).fetchall()
-    return [invite for invite in (StoredInvite(*row) for row in rows) if invite.asks(now_ms)]
+    return [invite for invite in (StoredInvite(*row) for row in rows) if invite.awaits_approval(now_ms)]
 
 
 def consume(tx: Tx, invite_id: bytes, public_key: bytes) -> None:

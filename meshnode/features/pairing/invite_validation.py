@@ -1,6 +1,6 @@
 """Create, validate and redeem invites. Each step runs in one write transaction (profile §10).
 
-To *vouch* is to sign the record that makes a device a member. `named` is the id of an invite.
+To *vouch* is to sign the record that makes a device a member.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from meshnode.engine.members.membership import all_records, load_introduction
 from meshnode.errors import CloseCode, MembershipError, NotFoundError, UsageError
 from meshnode.features.clock.recovery import is_ahead
 from meshnode.features.pairing import invite_store
-from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite, invite_id
+from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.pairing.proofs import Proof, inviter_mac
 from meshnode.model.authorization import RETIRED_HERE, authorities, site_label
@@ -75,39 +75,40 @@ def create_invite(
     secret = context.env.random_bytes(SECRET_BYTES)
     kept = tuple(addrs[: limits.ADDRESSES_PER_SITE])
     invite = Invite(context.mesh_id, key.site, context.founder, secret, kept, now_ms + ttl_ms)
-    invite_store.add(tx, invite_id(secret), secret, invite.expires_ms, confirm=confirm, role=role)
+    invite_store.add(tx, invite.invite_id, secret, invite.expires_ms, confirm=confirm, role=role)
     return invite
 
 
-def withdraw(context: Context, tx: Tx, named: bytes) -> StoredInvite:
+def withdraw(context: Context, tx: Tx, invite_id: bytes) -> StoredInvite:
     """Withdraw an invite, which also refuses its pending candidate. Raises NotFoundError if it is not open."""
-    invite = invite_store.get(tx, named)
+    invite = invite_store.get(tx, invite_id)
     if invite is not None and invite.open(context.env.wall_ms()):
-        invite_store.withdraw(tx, named)
+        invite_store.withdraw(tx, invite_id)
         return invite
     if invite is not None and invite.consumed_by is not None:
         joined = short_text(site_id_of(invite.consumed_by))
         raise NotFoundError(
-            f"invite {named.hex()} was already used by {joined}: to remove that device, run `meshnode retire {joined}`"
+            f"invite {invite_id.hex()} was already used by {joined}: "
+            f"to remove that device, run `meshnode retire {joined}`"
         )
     if invite is not None and invite.withdrawn:
-        raise NotFoundError(f"invite {named.hex()} was already withdrawn")
-    raise NotFoundError(f"no open invite has the id {named.hex()}: see `meshnode invite list`")
+        raise NotFoundError(f"invite {invite_id.hex()} was already withdrawn")
+    raise NotFoundError(f"no open invite has the id {invite_id.hex()}: see `meshnode invite list`")
 
 
-def invite_rejection_reason(context: Context, tx: Tx, named: bytes, public_key: bytes) -> CloseCode | None:
+def invite_rejection_reason(context: Context, tx: Tx, invite_id: bytes, public_key: bytes) -> CloseCode | None:
     """Return why this joiner may not use the invite, or None. Unusable and unknown invites get the same code."""
-    cannot = cannot_admit_reason(context, public_key)
-    if cannot is CloseCode.RETIRED:
-        return cannot
-    invite = invite_store.get(tx, named)
+    key_rejection = cannot_admit_reason(context, public_key)
+    if key_rejection is CloseCode.RETIRED:
+        return key_rejection
+    invite = invite_store.get(tx, invite_id)
     if invite is None or not invite.is_valid_for(public_key, context.env.wall_ms()):
         return CloseCode.NOT_AUTHENTICATED
-    return cannot
+    return key_rejection
 
 
 def redeem_invite(
-    context: Context, tx: Tx, named: bytes, proof: Proof, name: str
+    context: Context, tx: Tx, invite_id: bytes, proof: Proof, name: str
 ) -> InviterReply | PendingApproval | CloseCode:
     """Check the proof, then either consume the invite and vouch, or count a failed attempt.
 
@@ -115,30 +116,30 @@ def redeem_invite(
     the invite requires approval, the first proven key becomes the candidate and is answered once approved.
     """
     public_key = proof.ends.joiner_public_key
-    refused = invite_rejection_reason(context, tx, named, public_key)
-    invite = invite_store.get(tx, named)
+    refused = invite_rejection_reason(context, tx, invite_id, public_key)
+    invite = invite_store.get(tx, invite_id)
     if refused is not None or invite is None:
         return refused or CloseCode.NOT_AUTHENTICATED
     if not proof.holds(invite.secret):
-        invite_store.record_failed_attempt(tx, named)
+        invite_store.record_failed_attempt(tx, invite_id)
         context.record_notice(
             tx, "pairing-refused", site_id_of(public_key), "a wrong proof was given for an open invite"
         )
         return CloseCode.NOT_AUTHENTICATED
     if invite.consumed_by is None and invite.confirm:
         if invite.candidate is None:
-            invite_store.request_approval(tx, named, public_key, name, context.env.wall_ms())
+            invite_store.request_approval(tx, invite_id, public_key, name, context.env.wall_ms())
         return PendingApproval()
     if invite.consumed_by is None:
-        consume(context, tx, named, public_key, name)
+        consume(context, tx, invite_id, public_key, name)
     return InviterReply(inviter_mac(invite.secret, proof.transcript), records_for(context, tx, public_key))
 
 
-def consume(context: Context, tx: Tx, named: bytes, public_key: bytes, name: str) -> None:
+def consume(context: Context, tx: Tx, invite_id: bytes, public_key: bytes, name: str) -> None:
     """Consume the invite and vouch for the joiner, in the caller's transaction."""
-    invite = invite_store.get(tx, named)
+    invite = invite_store.get(tx, invite_id)
     assert invite is not None
-    invite_store.consume(tx, named, public_key)
+    invite_store.consume(tx, invite_id, public_key)
     admit(context, tx, public_key, name, "with an invite", invite.role)
 
 
@@ -183,10 +184,10 @@ def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...
     # The joiner may not support void records (profile §16), so those follow on the first sync connection.
     unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
-    return _that_fit([*load_introduction(context, tx, site_id_of(public_key)), *others])
+    return _records_that_fit([*load_introduction(context, tx, site_id_of(public_key)), *others])
 
 
-def _that_fit(records: Sequence[bytes]) -> tuple[bytes, ...]:
+def _records_that_fit(records: Sequence[bytes]) -> tuple[bytes, ...]:
     """Truncate to one frame. The joiner's own membership chain comes first, so it is always included."""
     kept: list[bytes] = []
     free = PAIRED_RECORDS_BYTES

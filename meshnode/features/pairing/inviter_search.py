@@ -59,7 +59,7 @@ class InviterSearch:
         self._discovery = Discovery(
             None,
             open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
-            on_sighting=self._seen,
+            on_sighting=self._on_sighting,
             scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
             guard=make_wifi_guard(config),
         )
@@ -87,7 +87,7 @@ class InviterSearch:
             await self._found.wait(change, ROUND_S)
 
     async def _race(self, addresses: list[DialAddress]) -> Link | None:
-        tasks = [asyncio.ensure_future(self._try(address)) for address in addresses]
+        tasks = [asyncio.ensure_future(self._try_dial(address)) for address in addresses]
         try:
             for finished in asyncio.as_completed(tasks):
                 link = await finished
@@ -97,7 +97,7 @@ class InviterSearch:
         finally:
             await cancel_and_wait(*tasks)
 
-    async def _try(self, address: DialAddress) -> Link | None:
+    async def _try_dial(self, address: DialAddress) -> Link | None:
         try:
             return await self._transports.dial(
                 address, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
@@ -113,7 +113,7 @@ class InviterSearch:
         hosts = [parse_host(address.host) for address in self._addresses if isinstance(address, Address)]
         return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
 
-    def _seen(self, sighting: DiscoveredSite) -> None:
+    def _on_sighting(self, sighting: DiscoveredSite) -> None:
         """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
         if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
             self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))

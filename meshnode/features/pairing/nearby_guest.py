@@ -38,14 +38,14 @@ class Nearby:
 
     def __init__(self, config: Config | None = None) -> None:
         settings = Config() if config is None else config
-        self._off = "" if settings.mdns_enabled else "mdns_enabled is false in config.toml"
+        self._disabled_reason = "" if settings.mdns_enabled else "mdns_enabled is false in config.toml"
         self._seen: dict[bytes, DiscoveredSite] = {}
         self._changed = ChangeNotifier()
         self._discovery = Discovery(
             None,
             open_attestation=attestation_opener(NO_MESH, lambda _site: None),
-            on_sighting=self._saw,
-            on_gone=self._gone,
+            on_sighting=self._on_sighting,
+            on_gone=self._on_gone,
             scan=lambda: select_interfaces(settings),
             guard=make_wifi_guard(settings),
         )
@@ -58,20 +58,21 @@ class Nearby:
         async with nearby._discovery.running(enabled=config.mdns_enabled):
             yield nearby
 
-    def _saw(self, sighting: DiscoveredSite) -> None:
+    def _on_sighting(self, sighting: DiscoveredSite) -> None:
+        """List a device while it announces a pairing port."""
         if sighting.nearby:
             self._seen[sighting.site] = sighting
         else:
             self._seen.pop(sighting.site, None)
         self._changed.ring()
 
-    def _gone(self, site: bytes) -> None:
+    def _on_gone(self, site: bytes) -> None:
         self._seen.pop(site, None)
 
     @property
     def problem(self) -> str:
         """The reason why discovery may miss devices, if any."""
-        return self._off or self._discovery.state.reason
+        return self._disabled_reason or self._discovery.state.reason
 
     def devices(self) -> list[NearbyDeviceView]:
         """Return the open devices, sorted by name."""
@@ -82,20 +83,21 @@ class Nearby:
         loop = asyncio.get_running_loop()
         end, accept_at = loop.time() + timeout_s, 0.0
         while True:
-            change, found = self._changed.listen(), self._named(named)
+            change, found = self._changed.listen(), self._matching(named)
             if len(found) > 1:
                 ids = ", ".join(short_text(each.site) for each in found)
                 raise UsageError(f"several nearby devices are named {quoted(named)}: use a short id instead ({ids})")
             now = loop.time()
             # An id is unique. For a name, wait a moment in case a second device announces it too.
-            if found and (found[0].site.hex().startswith(named) or (accept_at and now >= accept_at)):
+            has_waited = accept_at and now >= accept_at
+            if found and (found[0].site.hex().startswith(named) or has_waited):
                 return found[0]
             accept_at = (accept_at or now + SETTLE_S) if found else 0.0
-            if not found and (now >= end or self._off):
+            if not found and (now >= end or self._disabled_reason):
                 raise PairingError(self._not_found_message(named))
             await ChangeNotifier.wait(change, max(0.0, (accept_at or end) - now))
 
-    def _named(self, named: str) -> list[DiscoveredSite]:
+    def _matching(self, named: str) -> list[DiscoveredSite]:
         ids = [each for each in self._seen.values() if named in (short_text(each.site), site_text(each.site))]
         return ids or [each for each in self._seen.values() if each.name.casefold() == named.casefold()]
 
@@ -127,16 +129,16 @@ async def pair_nearby(
     is using it.
     """
     device = home if isinstance(home, Home) else Home(Path(home))
-    called = name or platform.node() or "meshnode"
-    check_name(called)
+    device_name = name or platform.node() or "meshnode"
+    check_name(device_name)
     device.refuse_founded()
     device.prepare()
     with await acquire_lock(device.lock_path, "pair"):
         device.begin(JOINING)  # checks again under the lock
         key = device.write_site_key(secrets.token_bytes(SEED_BYTES))
-        mesh, host_name = await pair_as_guest(device.config, key, called, where, ask, timeout_s)
-        initialize_joined_home(device, key, mesh, called)
-        return join_view(device, key, mesh, called, host_name)
+        mesh, host_name = await pair_as_guest(device.config, key, device_name, where, ask, timeout_s)
+        initialize_joined_home(device, key, mesh, device_name)
+        return join_view(device, key, mesh, device_name, host_name)
 
 
 async def pair_as_guest(
@@ -148,9 +150,9 @@ async def pair_as_guest(
     async with _dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))
         host, at = link.site, parse_address(link.remote_address)
-        ends = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
+        parties = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        welcome, host_name = await run_guest(link, ends, ask, name=name, nonce=nonce, now_ms=wall_ms)
+        welcome, host_name = await run_guest(link, parties, ask, name=name, nonce=nonce, now_ms=wall_ms)
     return welcome.at(host, Address(at.host, welcome.port).text()), host_name
 
 

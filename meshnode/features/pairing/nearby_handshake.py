@@ -75,23 +75,28 @@ class HostContext:
 
 
 def run_host(
-    link: PairingLink, ends: NearbyParties, store: NearbyStore, hosting: HostContext, ask: Confirm
+    link: PairingLink, parties: NearbyParties, store: NearbyStore, hosting: HostContext, ask: Confirm
 ) -> Coroutine[Any, Any, HostResult]:
     """Start reading, and return a coroutine that runs the host's side and closes the connection."""
-    return _host(link, FrameStream(link, HELLO_BYTES, _FRAMES), ends, store, hosting, ask)
+    return _run_host(link, FrameStream(link, HELLO_BYTES, _FRAMES), parties, store, hosting, ask)
 
 
-async def _host(
-    link: PairingLink, frames: FrameStream, ends: NearbyParties, store: NearbyStore, hosting: HostContext, ask: Confirm
+async def _run_host(
+    link: PairingLink,
+    frames: FrameStream,
+    parties: NearbyParties,
+    store: NearbyStore,
+    hosting: HostContext,
+    ask: Confirm,
 ) -> HostResult:
     """Run the host's side: exchange nonces, let both users compare the digits, and admit the guest."""
-    host, compared = Host(ends, hosting.nonce, hosting.name), False
+    host, compared = Host(parties, hosting.nonce, hosting.name), False
     code, reason = CloseCode.NOT_AUTHENTICATED, CLOSED
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
             identified = host.receive_untrusted(await frames.next())
             assert isinstance(identified, GuestIdentified)
-            refused = await store.nearby_rejection_reason(ends.guest.public_key)
+            refused = await store.nearby_rejection_reason(parties.guest.public_key)
             if refused is not None:
                 code, reason = refused, REFUSED
                 return HostResult(
@@ -100,7 +105,7 @@ async def _host(
             frames.send(host.opened())
             comparison = host.receive_untrusted(await frames.next())
             assert isinstance(comparison, CodeComparison)
-            if not hosting.turn():
+            if not hosting.turn():  # only one guest gets to compare digits
                 code, reason = CloseCode.LIMIT, BUSY
                 return HostResult(host.guest_name, compared=False, reason="another device started pairing first")
             frames.send(host.revealed())
@@ -110,7 +115,7 @@ async def _host(
                 reason = DECLINED
                 return HostResult(host.guest_name, compared=True, reason="declined here")
             deadline.reschedule(None)  # a timeout could not undo a stored vouch
-            records = await store.grant_access(ends.guest.public_key, host.guest_name)
+            records = await store.grant_access(parties.guest.public_key, host.guest_name)
             if isinstance(records, CloseCode):
                 code, reason = records, REFUSED
                 return HostResult(host.guest_name, compared=True, reason=_UNABLE)
@@ -137,14 +142,14 @@ async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) 
     """Return True once both users have confirmed, or False as soon as the local user declines."""
     user = asyncio.ensure_future(asking)
     incoming = asyncio.ensure_future(frames.next())
-    agreed = False
+    guest_confirmed = False
     try:
         while True:
             await asyncio.wait({each for each in (user, incoming) if not each.done()}, return_when="FIRST_COMPLETED")
             if incoming.done():
-                agreed = isinstance(host.receive_untrusted(incoming.result()), GuestConfirmed)
+                guest_confirmed = isinstance(host.receive_untrusted(incoming.result()), GuestConfirmed)
                 incoming = asyncio.ensure_future(frames.next())
-            if user.done() and (agreed or not user.result()):
+            if user.done() and (guest_confirmed or not user.result()):
                 return user.result()
     finally:
         await cancel_and_wait(user, incoming)
@@ -158,10 +163,10 @@ async def _until_closed(frames: FrameStream) -> None:
 
 
 async def run_guest(
-    link: PairingLink, ends: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
+    link: PairingLink, parties: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
 ) -> tuple[Welcome, str]:
     """Run the guest's side and return the welcome and the host's name. Raises PairingError."""
-    frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(ends, nonce, name)
+    frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(parties, nonce, name)
     code, reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
@@ -172,7 +177,7 @@ async def run_guest(
             comparison = guest.receive_untrusted(await frames.next(), now_ms())
             assert isinstance(comparison, CodeComparison)
             deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
-            welcome = await _welcomed(frames, guest, ask(comparison), now_ms)
+            welcome = await _wait_for_welcome(frames, guest, ask(comparison), now_ms)
             if welcome is None:
                 reason = DECLINED
                 raise PairingError("pairing was declined here; this device did not join")
@@ -192,7 +197,7 @@ async def run_guest(
         link.close(code, reason)
 
 
-async def _welcomed(
+async def _wait_for_welcome(
     frames: FrameStream, guest: Guest, asking: Awaitable[bool], now_ms: Callable[[], int]
 ) -> Welcome | None:
     """Return the host's welcome after the local user confirms, or None if the user declines."""

@@ -50,7 +50,7 @@ class PairingMode:
         self._changed = storage.changed.ring
         self._endpoint: Endpoint | None = None
         self._handshakes: set[asyncio.Task[None]] = set()  # bounded by the endpoint's limit, plus the expiry task
-        self._compared = False  # a guest has claimed the comparison
+        self._is_claimed = False  # a guest has claimed the comparison
         self._closing: asyncio.Task[None] | None = None
         self._answer: asyncio.Future[bool] | None = None
         self._expiry: asyncio.TimerHandle | None = None
@@ -70,7 +70,7 @@ class PairingMode:
         self._expiry = asyncio.get_running_loop().call_later(ttl_ms / 1000, self._expire)
         announced = self._network.announce_nearby(port)
         addresses = reachable_addresses(self._settings.config, port)
-        self._show(state="open", until_ms=wall_ms() + ttl_ms, addresses=addresses, announced=announced)
+        self._update_view(state="open", until_ms=wall_ms() + ttl_ms, addresses=addresses, announced=announced)
 
     def answer(self, code: str, yes: bool) -> NearbyView:
         """Confirm or decline a code. Raises NotFoundError if it is not awaiting confirmation."""
@@ -78,7 +78,7 @@ class PairingMode:
             raise NotFoundError("this pairing code is not awaiting confirmation: start pairing again")
         self._answer.set_result(yes)
         if yes:
-            self._show(state="agreed")
+            self._update_view(state="agreed")
         return self.view
 
     async def close(self, reason: str) -> None:
@@ -92,10 +92,11 @@ class PairingMode:
             await self._network.joined()  # the vouch may have been stored already
 
     def _on_link(self, link: Link) -> None:
-        if self._compared or self.view.state != "open":
+        """Start the handshake with a guest, unless another one has already reached the comparison of digits."""
+        if self._is_claimed or self.view.state != "open":
             link.close(CloseCode.LIMIT, BUSY)
             return
-        ends = NearbyParties(Party(self._settings.key.public_key, link.own_spki), Party(link.public_key, link.spki))
+        parties = NearbyParties(Party(self._settings.key.public_key, link.own_spki), Party(link.public_key, link.spki))
         hosting = HostContext(
             self._settings.mesh_id,
             self._founder,
@@ -104,10 +105,12 @@ class PairingMode:
             self._network.port,
             lambda: self._claim_comparison(link),
         )
-        handshake = run_host(link, ends, self._jobs, hosting, lambda comparison: self._ask(link, comparison))
-        self._begin(self._host(handshake)).add_done_callback(lambda _: handshake.close())  # it may never have started
+        handshake = run_host(link, parties, self._jobs, hosting, lambda comparison: self._ask(link, comparison))
+        self._spawn(self._finish_handshake(handshake)).add_done_callback(
+            lambda _: handshake.close()
+        )  # it may never have started
 
-    def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
         self._handshakes.add(task)
         task.add_done_callback(self._handshakes.discard)
@@ -115,13 +118,14 @@ class PairingMode:
 
     def _claim_comparison(self, link: Link) -> bool:
         """Claim the comparison for this guest, and protect its connection from eviction by other non-members."""
-        if self._compared or self._endpoint is None:
+        if self._is_claimed or self._endpoint is None:
             return False
-        self._compared = True
+        self._is_claimed = True
         self._endpoint.authenticator.keep(link)
         return True
 
-    async def _host(self, handshake: Coroutine[Any, Any, HostResult]) -> None:
+    async def _finish_handshake(self, handshake: Coroutine[Any, Any, HostResult]) -> None:
+        """Wait for a guest's handshake, and close pairing if digits were shown or an error occurred."""
         try:
             result = await handshake
         except MeshError as error:
@@ -141,15 +145,15 @@ class PairingMode:
         )
         self._answer = asyncio.get_running_loop().create_future()
         self._network.announce_nearby(0)
-        self._show(state="asks", code=comparison.code, who=who)
+        self._update_view(state="asks", code=comparison.code, who=who)
         return await self._answer
 
     def _expire(self) -> None:
         """Close at the end of the TTL. A comparison in progress has its own timeout."""
         if self.view.state == "open":
-            self._begin(self._end())
+            self._spawn(self._close_expired())
 
-    async def _end(self) -> None:
+    async def _close_expired(self) -> None:
         await self._cancel_handshakes()
         await self._close_endpoint("closed", "no device connected in time")
 
@@ -163,10 +167,10 @@ class PairingMode:
         if endpoint is None:
             return
         self._network.announce_nearby(0)
-        self._show(state=state, reason=reason, code="")
+        self._update_view(state=state, reason=reason, code="")
         self._closing = asyncio.get_running_loop().create_task(endpoint.close())
         await shielded(self._closing)  # cancellation must not leak the socket
 
-    def _show(self, **changes: Any) -> None:
+    def _update_view(self, **changes: Any) -> None:
         self.view = msgspec.structs.replace(self.view, **changes)
         self._changed()

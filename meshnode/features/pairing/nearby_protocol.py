@@ -38,7 +38,7 @@ class GuestConfirmed:
     """The guest's user confirmed that the codes match."""
 
 
-class _Hosting(Enum):
+class _HostState(Enum):
     HELLO = auto()
     NAMED = auto()
     REVEAL = auto()
@@ -50,50 +50,50 @@ class _Hosting(Enum):
 class Host:
     """The member's side."""
 
-    def __init__(self, ends: NearbyParties, nonce: bytes, name: str) -> None:
-        self._ends = ends
+    def __init__(self, parties: NearbyParties, nonce: bytes, name: str) -> None:
+        self._parties = parties
         self._nonce = nonce
         self._name = name
-        self._state = _Hosting.HELLO
-        self._committed = b""
+        self._state = _HostState.HELLO
+        self._their_commitment = b""
         self.guest_name = ""
 
     def receive_untrusted(self, cbor: bytes) -> GuestIdentified | CodeComparison | GuestConfirmed:
         """Process a frame from the guest. Raises ProtocolError if it is out of order."""
         frame = decode_nearby_untrusted(cbor)
-        if self._state is _Hosting.HELLO and isinstance(frame, NearHello):
-            self._state = _Hosting.NAMED
-            self._committed, self.guest_name = frame.commit, frame.name
+        if self._state is _HostState.HELLO and isinstance(frame, NearHello):
+            self._state = _HostState.NAMED
+            self._their_commitment, self.guest_name = frame.commit, frame.name
             return GuestIdentified(frame.name)
-        if self._state is _Hosting.REVEAL and isinstance(frame, NearReveal):
-            if not matches_commitment(self._ends, PairingRole.GUEST, self._committed, frame.nonce):
+        if self._state is _HostState.REVEAL and isinstance(frame, NearReveal):
+            if not matches_commitment(self._parties, PairingRole.GUEST, self._their_commitment, frame.nonce):
                 raise ProtocolError("the revealed nonce does not match the commitment")
-            self._state = _Hosting.COMPARED
-            return CodeComparison(comparison_code(self._ends, self._nonce, frame.nonce), self.guest_name)
-        if self._state is _Hosting.COMPARED and isinstance(frame, NearYes):
-            self._state = _Hosting.AGREED
+            self._state = _HostState.COMPARED
+            return CodeComparison(comparison_code(self._parties, self._nonce, frame.nonce), self.guest_name)
+        if self._state is _HostState.COMPARED and isinstance(frame, NearYes):
+            self._state = _HostState.AGREED
             return GuestConfirmed()
         raise ProtocolError("unexpected nearby pairing frame")
 
     def opened(self) -> bytes:
         """Return `near-open`, which lets the guest continue."""
-        assert self._state is _Hosting.NAMED
-        self._state = _Hosting.REVEAL
-        return encode_frame(NearOpen(commit=commitment(self._ends, PairingRole.HOST, self._nonce), name=self._name))
+        assert self._state is _HostState.NAMED
+        self._state = _HostState.REVEAL
+        return encode_frame(NearOpen(commit=commitment(self._parties, PairingRole.HOST, self._nonce), name=self._name))
 
     def revealed(self) -> bytes:
         """Return `near-reveal`, once the guest has revealed its nonce."""
-        assert self._state is _Hosting.COMPARED
+        assert self._state is _HostState.COMPARED
         return encode_frame(NearReveal(nonce=self._nonce))
 
     def welcome(self, mesh_id: bytes, founder: bytes, records: tuple[bytes, ...], port: int) -> bytes:
         """Return `near-welcome`, once both users have confirmed and the vouch is durable."""
-        assert self._state is _Hosting.AGREED
-        self._state = _Hosting.DONE
+        assert self._state is _HostState.AGREED
+        self._state = _HostState.DONE
         return encode_frame(NearWelcome(mesh=mesh_id, founder=founder, records=records, port=port))
 
 
-class _Visiting(Enum):
+class _GuestState(Enum):
     START = auto()
     OPEN = auto()  # waits for near-open
     REVEAL = auto()  # waits for near-reveal
@@ -119,45 +119,47 @@ class Welcome:
 class Guest:
     """The joining device's side. It accepts `near-welcome` only after its user confirms, and with valid records."""
 
-    def __init__(self, ends: NearbyParties, nonce: bytes, name: str) -> None:
-        self._ends = ends
+    def __init__(self, parties: NearbyParties, nonce: bytes, name: str) -> None:
+        self._parties = parties
         self._nonce = nonce
         self._name = name
-        self._committed = b""
-        self._state = _Visiting.START
+        self._their_commitment = b""
+        self._state = _GuestState.START
         self.host_name = ""
 
     def hello(self) -> bytes:
         """Return `near-hello`, which commits to a nonce without revealing it."""
-        assert self._state is _Visiting.START
-        self._state = _Visiting.OPEN
-        return encode_frame(NearHello(commit=commitment(self._ends, PairingRole.GUEST, self._nonce), name=self._name))
+        assert self._state is _GuestState.START
+        self._state = _GuestState.OPEN
+        return encode_frame(
+            NearHello(commit=commitment(self._parties, PairingRole.GUEST, self._nonce), name=self._name)
+        )
 
     def agreed(self) -> bytes:
         """Return `near-yes`, once the user has confirmed the code."""
-        assert self._state is _Visiting.COMPARED
-        self._state = _Visiting.AGREED
+        assert self._state is _GuestState.COMPARED
+        self._state = _GuestState.AGREED
         return encode_frame(NearYes())
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | CodeComparison | Welcome:
         """Process a frame and return the reply, the code or the welcome. Raises ProtocolError or PairingError."""
         frame = decode_nearby_untrusted(cbor)
-        if self._state is _Visiting.OPEN and isinstance(frame, NearOpen):
-            self._state = _Visiting.REVEAL
-            self._committed, self.host_name = frame.commit, frame.name
+        if self._state is _GuestState.OPEN and isinstance(frame, NearOpen):
+            self._state = _GuestState.REVEAL
+            self._their_commitment, self.host_name = frame.commit, frame.name
             return encode_frame(NearReveal(nonce=self._nonce))
-        if self._state is _Visiting.REVEAL and isinstance(frame, NearReveal):
-            if not matches_commitment(self._ends, PairingRole.HOST, self._committed, frame.nonce):
+        if self._state is _GuestState.REVEAL and isinstance(frame, NearReveal):
+            if not matches_commitment(self._parties, PairingRole.HOST, self._their_commitment, frame.nonce):
                 raise ProtocolError("the revealed nonce does not match the commitment")
-            self._state = _Visiting.COMPARED
-            return CodeComparison(comparison_code(self._ends, frame.nonce, self._nonce), self.host_name)
-        if self._state is _Visiting.AGREED and isinstance(frame, NearWelcome):
-            self._state = _Visiting.DONE
+            self._state = _GuestState.COMPARED
+            return CodeComparison(comparison_code(self._parties, frame.nonce, self._nonce), self.host_name)
+        if self._state is _GuestState.AGREED and isinstance(frame, NearWelcome):
+            self._state = _GuestState.DONE
             return self._welcomed_untrusted(frame, now_ms)
         raise ProtocolError("unexpected nearby pairing frame")
 
     def _welcomed_untrusted(self, frame: NearWelcome, now_ms: int) -> Welcome:
-        own, host = self._ends.guest.public_key, self._ends.host.public_key
+        own, host = self._parties.guest.public_key, self._parties.host.public_key
         membership = verify_admission_untrusted(frame.records, frame.mesh, frame.founder, site_id_of(own), now_ms)
         if not membership.is_peer(site_id_of(host), host):
             raise PairingError("the other device's records do not make it a member of its mesh: pair with another one")

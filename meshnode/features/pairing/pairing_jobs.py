@@ -38,7 +38,7 @@ class PairingJobs:
 
         def is_decided(tx: Tx) -> bool:
             invite = invite_store.get(tx, invite_id)
-            return invite is None or not invite.asks(wall_ms())
+            return invite is None or not invite.awaits_approval(wall_ms())
 
         if await self._storage.read(is_decided):
             return True

@@ -258,7 +258,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
-                self._discovery.again(driver.peer)
+                self._discovery.redial(driver.peer)
             else:
                 driver.policy_changed(widened=not change.narrowed)
         if not change.scope:
@@ -269,7 +269,7 @@ class Network:
         for driver in list(self._drivers.values()):
             if driver.peer != keep:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a clock change")
-                self._discovery.again(driver.peer)
+                self._discovery.redial(driver.peer)
         await self.membership_changed()
         self.log_grew()
 
@@ -281,7 +281,7 @@ class Network:
         self._introduction = records if fits_frame else ()
         self._transports.authenticator.recheck()
         self._iroh_directory.membership_changed()
-        self._discovery.members(self._members())
+        self._discovery.set_members(self._members())
         await self.ask()
 
     async def wake(self, sites: Iterable[bytes]) -> None:
@@ -292,7 +292,7 @@ class Network:
                 driver.wake()
                 wanted.discard(driver.peer)
         for site in wanted:
-            self._discovery.again(site)
+            self._discovery.redial(site)
         await self.ask()
 
     async def ask(self) -> None:
@@ -475,7 +475,7 @@ class Network:
         if self._membership.retired(self.settings.key.site) is None and is_first_claim:
             text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
-            self._discovery.again(peer)
+            self._discovery.redial(peer)
 
     def _on_retirement_proof(self, _driver: SessionDriver) -> None:
         self._spawn(self.membership_changed())

@@ -68,21 +68,27 @@ class DeletedRows:
 
     def lacking(self, rows: Sequence[DeletedRow]) -> list[DeletedRow]:
         """Return those of the rows that are deleted here too, and whose last values may not all be here."""
-        found = (row for row in rows if (table := self._table(row)) and not self._is_whole(table, row))
-        return [row._replace(below=row.tombstone) for row in found]
+        lacking = []
+        for row in rows:
+            table = self._table(row)
+            if table is not None and not self._is_whole(table, row):
+                lacking.append(row._replace(below=row.tombstone))  # ask for all events before the delete
+        return lacking
 
     def answer(self, rows: Sequence[DeletedRow], may_send: TableFilter) -> Iterator[LastValues]:
         """Yield the answers for as many of the rows as fit in a frame."""
         size = count = 0
         for row in rows:
-            table, sent = self._table(row), list[bytes]()
+            table = self._table(row)
+            sent: list[bytes] = []
             events = self._last_events(table, row) if table else []
             if table is None or not all(may_send(table.no, to_sql(each.hlc.physical)) for each in events):
                 yield LastValues()
                 continue
             for event in (each for each in events if each.rank < row.below):
                 if size >= BATCH_BYTES or count == BATCH_EVENTS:
-                    yield from [LastValues(tuple(sent), more=True)] if sent else []
+                    if sent:
+                        yield LastValues(tuple(sent), more=True)
                     return
                 sent.append(event.data)
                 size, count = size + len(event.data), count + 1
@@ -100,10 +106,20 @@ class DeletedRows:
         checked = verify_untrusted(
             answer.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
         )
-        events = {each.event.rank: each for each in checked if isinstance(each, VerifiedEvent) and _is_of(row, each)}
-        end = context.next_position
-        is_stored = self._log(context, peer, table, list(events.values())) and len(events) == len(checked)
+        events = {
+            each.event.rank: each for each in checked if isinstance(each, VerifiedEvent) and _was_requested(row, each)
+        }
+        log_end = context.next_position
+        is_stored = self._append_to_log(context, peer, table, list(events.values())) and len(events) == len(checked)
         is_final = is_stored and not answer.more
+        self._record_progress(context, table, row, answer, is_final=is_final, log_grew=context.next_position != log_end)
+        # Events come newest first, so the next request continues below the oldest one.
+        return row._replace(below=min(events)) if is_stored and answer.more and events else None
+
+    def _record_progress(
+        self, context: Context, table: _Table, row: DeletedRow, answer: LastValues, *, is_final: bool, log_grew: bool
+    ) -> None:
+        """Record a row's sources and whether it is whole. An answer's claims count once all its events are stored."""
         members = {each.site for each in context.membership.members() if each.cutoff is None}
         sources = members & {*self._sources(table, row), *(answer.sources if is_final else ())}
         last = self._last_events(table, row)
@@ -115,13 +131,12 @@ class DeletedRows:
         whole = bool(writes) and (before.whole or (is_final and answer.whole) or sources == members)
         if whole and not before.whole:
             self._warn_if_partial(context, table, row, writes)
-        doubtful = not whole and (before.doubtful or context.next_position != end)
+        doubtful = not whole and (before.doubtful or log_grew)  # some of its writes could pass for all of them
         record = FetchedRow(tuple(each.rank for each in last), whole, tuple(sorted(sources)), doubtful)
         if record != before:
             fetched_rows.write(self._tx, row.tombstone, record)
-        return row._replace(below=min(events)) if is_stored and answer.more and events else None
 
-    def _log(self, context: Context, peer: bytes, table: _Table, events: Sequence[VerifiedEvent]) -> bool:
+    def _append_to_log(self, context: Context, peer: bytes, table: _Table, events: Sequence[VerifiedEvent]) -> bool:
         """Add events to the log, and return whether it has them all now."""
         tx, first = self._tx, context.next_position
         results = commit_events(
@@ -145,6 +160,7 @@ class DeletedRows:
         return table if state is not None and state.tombstone == row.tombstone else None
 
     def _open(self, entry: TableEntry) -> _Table | None:
+        """Open a table, or return None if it does not replicate here or its SQL definition is unusable."""
         if not (entry.registered and policies.read(self._tx).takes(entry.schema, entry.name, entry.table_class)):
             return None
         table = open_replicated_table(self._tx, entry)
@@ -159,13 +175,17 @@ class DeletedRows:
         return [event for _, event in events if event.rank < row.tombstone and needed.needs(event)]
 
     def _is_whole(self, table: _Table, row: DeletedRow) -> bool:
+        """Return whether the log is known to hold all the values that a row had when it was deleted."""
         cells = whole_rows.undeleted(event for _, event in event_log.of_row(self._tx, table.no, row.key))
         return table.values.are_known(row.key, row.tombstone, lacks_columns=not cells.keys() >= set(table.columns))
 
     def _sources(self, table: _Table, row: DeletedRow) -> set[bytes]:
         """Return the members whose events of the row are here. One that has erased current values never counts."""
         record = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
-        return {*record.sources, *([] if table.values.has_erased else [meta.read_bytes(self._tx, meta.SITE)])}
+        sources = set(record.sources)
+        if not table.values.has_erased:
+            sources.add(meta.read_bytes(self._tx, meta.SITE))
+        return sources
 
     def _warn_if_partial(self, context: Context, table: _Table, row: DeletedRow, writes: Sequence[Event]) -> None:
         """Record a notice if nothing is left of a row but the writes that conflict with its delete."""
@@ -177,7 +197,7 @@ class DeletedRows:
             context.record_notice(tx, "partial", None, text, table=table.entry.text)
 
 
-def _is_of(row: DeletedRow, verified: VerifiedEvent) -> bool:
+def _was_requested(row: DeletedRow, verified: VerifiedEvent) -> bool:
     """Return whether an event in an answer was asked for: it belongs to the row and is below the requested rank."""
     event = verified.event
-    return (event.schema, event.table, event.key_bytes) == row[:3] and event.rank < row.below
+    return (event.schema, event.table, event.key_bytes) == (row.schema, row.table, row.key) and event.rank < row.below

@@ -17,9 +17,9 @@ def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) ->
         yield f"{name}: {format_value(each.before)} -> {format_value(each.after)}"
     if not receipt.changed:
         yield "nothing changed: config.toml already has these values"
-    at_once = [name for name in receipt.changed if name not in (*receipt.restart_required, *receipt.overridden)]
-    if receipt.reloaded and (at_once or not receipt.changed):
-        what = ", ".join(at_once) if len(at_once) < len(receipt.changed) else "the settings"
+    applied = [name for name in receipt.changed if name not in (*receipt.restart_required, *receipt.overridden)]
+    if receipt.reloaded and (applied or not receipt.changed):
+        what = ", ".join(applied) if len(applied) < len(receipt.changed) else "the settings"
         yield f"the running node ({receipt.site[:8]}) applied {what}"
     elif receipt.reloaded:
         yield f"the running node ({receipt.site[:8]}) read the file but keeps its current values"

@@ -33,7 +33,7 @@ class LiveConfig:
         self._runtime = runtime
         self._mesh = mesh
         self._effective: EffectiveConfig | None = None
-        self._refused: str | None = None  # the reason in the active notice; None until the database is checked
+        self._notice_reason: str | None = None  # the reason in the active notice; None until the database is checked
         self._last_error = ""  # the last logged failure to apply a valid file
 
     @property
@@ -134,20 +134,20 @@ class LiveConfig:
         return True
 
     async def _record_notice(self, why: str) -> None:
-        if self._refused == why:
+        if self._notice_reason == why:
             return
         text = f"{why}; the previous settings remain in effect"
         await self._runtime.storage.transact(lambda context, tx: context.record_notice(tx, REFUSED, None, text))
-        self._refused = why
+        self._notice_reason = why
 
     async def _clear_notice(self) -> None:
         """Clear the `config-refused` notice, including one left by an earlier run."""
-        active = self._refused != ""
-        if self._refused is None:  # not known yet in this run
+        active = self._notice_reason != ""
+        if self._notice_reason is None:  # not known yet in this run
             active = await self._runtime.storage.read(lambda tx: notices.is_active(tx, REFUSED))
         if active:
             await self._runtime.storage.transact(lambda _context, tx: notices.end(tx, REFUSED))
-        self._refused = ""
+        self._notice_reason = ""
 
 
 def log_reload(result: ReloadView) -> None:

@@ -62,19 +62,18 @@ class DiscoveryService:
 
         if self._mesh.network is not None:
             scan = await self._mesh.network.finder.look(seconds)
-            return replace(scan, deaf=mdns_off_reason(await self._config()) or scan.deaf), ""
+            return replace(scan, isolation_reason=mdns_off_reason(await self._config()) or scan.isolation_reason), ""
         if self._runtime.running:
             interfaces = select_interfaces(self._mesh.settings.config)
-            return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, deaf=OFFLINE_MESSAGE), OFFLINE_MESSAGE
+            return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, isolation_reason=OFFLINE_MESSAGE), OFFLINE_MESSAGE
 
         def read(tx: Tx) -> MeshKeys:
             own = meta.read_bytes(tx, meta.SITE)
             membership = self._runtime.membership(tx)
             return MeshKeys(meta.read_bytes(tx, meta.MESH_ID), own, membership.key_of)
 
-        return await browse_once(
-            self._runtime.home.config, seconds, await self._runtime.storage.read(read)
-        ), NOT_RUNNING
+        keys = await self._runtime.storage.read(read)
+        return await browse_once(self._runtime.home.config, seconds, keys), NOT_RUNNING
 
 
 async def discover_without_node(config: Config, seconds: float) -> DiscoverView:
@@ -91,28 +90,36 @@ def discover_view(scan: DiscoverySnapshot, mesh: MeshSnapshot | None, disabled_r
     non_members: list[AnnouncementView] = []
     own: list[AnnouncementView] = []
     for seen in scan.seen:
-        theirs = by_member.get(seen.site or b"") if seen.standing is AnnouncementStatus.VERIFIED else None
-        others = own if seen.standing is AnnouncementStatus.OWN else non_members
         if mesh is None and seen.standing is AnnouncementStatus.UNKNOWN_SITE:
             seen = replace(seen, reason=IN_NO_MESH)
-        (others if theirs is None else theirs).append(_announcement(seen))
+        view = _announcement_view(seen)
+        if seen.standing is AnnouncementStatus.VERIFIED and seen.site in by_member:
+            by_member[seen.site].append(view)
+        elif seen.standing is AnnouncementStatus.OWN:
+            own.append(view)
+        else:
+            non_members.append(view)
     return DiscoverView(
         running=disabled_reason != NOT_RUNNING,
         discovery=scan.discovery,
         interfaces=tuple(_interfaces(scan)),
         members=tuple(
-            _member(mesh, each, by_member[each.site], scan, disabled_reason) for each in members if mesh is not None
+            _member_view(mesh, each, by_member[each.site], scan, disabled_reason)
+            for each in members
+            if mesh is not None
         ),
-        peers=tuple(_peer(name, scan, disabled_reason) for name in scan.dialing if isinstance(name, DialAddress)),
+        peers=tuple(
+            _static_peer_view(name, scan, disabled_reason) for name in scan.dialing if isinstance(name, DialAddress)
+        ),
         strangers=tuple(non_members),
         own=tuple(own),
-        deaf=scan.deaf,
+        deaf=scan.isolation_reason,
         notes=tuple(note for note in map(scan.selection.misnamed, (ALLOW, DENY)) if note not in scan.discovery),
     )
 
 
 def _interfaces(scan: DiscoverySnapshot) -> list[InterfaceView]:
-    reasons = {interface.name: _unused(interface, scan) for interface in scan.selection.every}
+    reasons = {interface.name: _why_unused(interface, scan) for interface in scan.selection.every}
     return [
         InterfaceView(
             name=interface.name,
@@ -125,7 +132,7 @@ def _interfaces(scan: DiscoverySnapshot) -> list[InterfaceView]:
     ]
 
 
-def _unused(interface: Interface, scan: DiscoverySnapshot) -> str:
+def _why_unused(interface: Interface, scan: DiscoverySnapshot) -> str:
     """Return why mDNS does not use an interface, or an empty string. Must agree with `scan.discovery`."""
     skipped, name = dict(scan.selection.skipped), interface.name
     if name in skipped:
@@ -144,7 +151,7 @@ def _unused(interface: Interface, scan: DiscoverySnapshot) -> str:
     )
 
 
-def _announcement(seen: SeenAnnouncement) -> AnnouncementView:
+def _announcement_view(seen: SeenAnnouncement) -> AnnouncementView:
     return AnnouncementView(
         instance=seen.instance.removesuffix(SERVICE),
         standing=seen.standing.value,
@@ -156,7 +163,7 @@ def _announcement(seen: SeenAnnouncement) -> AnnouncementView:
     )
 
 
-def _member(
+def _member_view(
     mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], scan: DiscoverySnapshot, disabled_reason: str
 ) -> FoundMemberView:
     peer = mesh.peer_states.get(member.site, PeerState())
@@ -170,21 +177,21 @@ def _member(
         retired=retired,
         linked=peer.linked,
         seen=tuple(seen),
-        dial=_dial(reason, skip_reason, peer),
+        dial=_dial_view(reason, skip_reason, peer),
     )
 
 
-def _peer(address: DialAddress, scan: DiscoverySnapshot, disabled_reason: str) -> PeerAddressView:
+def _static_peer_view(address: DialAddress, scan: DiscoverySnapshot, disabled_reason: str) -> PeerAddressView:
     site = scan.owners.get(address)
     return PeerAddressView(
         address=address.text(),
         site="" if site is None else site_text(site),
         short="" if site is None else short_text(site),
-        dial=_dial(scan.dialing[address], disabled_reason, PeerState()),
+        dial=_dial_view(scan.dialing[address], disabled_reason, PeerState()),
     )
 
 
-def _dial(reason: DialReason, skip_reason: str, peer: PeerState) -> DialView:
+def _dial_view(reason: DialReason, skip_reason: str, peer: PeerState) -> DialView:
     """Describe why a peer is or is not being dialed. A `skip_reason`, such as retirement, overrides `reason`."""
     if skip_reason:
         state = "retired" if skip_reason == RETIRED else "cut-off" if skip_reason == OFFLINE_MESSAGE else "no-node"
@@ -220,27 +227,32 @@ def _counted(number: int, one: str, several: str) -> str:
     return f"{number} {one if number == 1 else several}"
 
 
-def _linked(reason: DialReason, peer: PeerState) -> str:
+def _describe_link(reason: DialReason, peer: PeerState) -> str:
     if peer.address is None:
         return "connected"
     direction = "" if peer.opened_by_us else " (incoming)"
     if peer.transport not in (None, "lan"):
         return f"connected over iroh, {peer.transport}, at {peer.address}{direction}"
-    others = (
-        "" if peer.address in {address.text() for address in reason.addresses} else "; other addresses are not needed"
-    )
-    return f"connected at {peer.address}{direction}{others if reason.addresses else ''}"
+    known = {address.text() for address in reason.addresses}
+    note = "; other addresses are not needed" if known and peer.address not in known else ""
+    return f"connected at {peer.address}{direction}{note}"
 
 
 _WORDS: Mapping[DialState, Callable[[DialReason, PeerState], str]] = {
-    DialState.LINKED: _linked,
+    DialState.LINKED: _describe_link,
     DialState.DIALING: lambda reason, _: f"dialing {_counted(len(reason.addresses), 'address', 'addresses')}",
     DialState.WAITING: lambda reason, _: f"next attempt in {math.ceil(reason.in_s)} s",
     DialState.YIELDING: lambda reason, _: f"waiting {reason.in_s:.1f} s: the lower site ID dials first",
-    DialState.QUEUED: lambda _reason, _peer: "queued behind other connection attempts",
-    DialState.NO_ADDRESS: lambda _reason, _peer: "no address is known: not discovered, and never reached before",
-    DialState.NO_PLACE: lambda _reason, _peer: "connection limit (max_links) reached: waiting for a free slot",
-    DialState.DOUBLED: lambda _reason, _peer: "one of its addresses is being dialed already",
-    DialState.OWN: lambda _reason, _peer: "this node's own address: harmless, and can be removed from peers",
-    DialState.NO_TARGET: lambda _reason, _peer: "not dialed yet: the device has just joined",
+    DialState.QUEUED: lambda _reason, _static_peer_view: "queued behind other connection attempts",
+    DialState.NO_ADDRESS: lambda _reason, _static_peer_view: (
+        "no address is known: not discovered, and never reached before"
+    ),
+    DialState.NO_PLACE: lambda _reason, _static_peer_view: (
+        "connection limit (max_links) reached: waiting for a free slot"
+    ),
+    DialState.DOUBLED: lambda _reason, _static_peer_view: "one of its addresses is being dialed already",
+    DialState.OWN: lambda _reason, _static_peer_view: (
+        "this node's own address: harmless, and can be removed from peers"
+    ),
+    DialState.NO_TARGET: lambda _reason, _static_peer_view: "not dialed yet: the device has just joined",
 }

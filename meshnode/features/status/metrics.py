@@ -96,7 +96,8 @@ def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
     for member, peer in zip(mesh.others(), peers, strict=False):
         offered = offered_to(tx, member.site, mesh.peer_states.get(member.site, _NO_PEER_STATE))
         oldest = None
-        if member.cutoff is None and (peer.behind or peer.reported_ms is None):
+        is_confirmed_by_report = peer.reported_ms is not None and not peer.behind  # it synced through other members
+        if member.cutoff is None and not is_confirmed_by_report:
             oldest = oldest_unacknowledged_ms(tx, member.site, PATH, offered, mesh.now_ms)
         lag_ms[member.site.hex()] = 0 if oldest is None else max(mesh.now_ms - oldest, 0)
     return StoredMetrics(
@@ -191,24 +192,24 @@ def _peer_metrics(stored: StoredMetrics) -> Iterator[MetricView]:
     )
 
 
-def _connection_metrics(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
-    yield single("meshnode_links", GAUGE, "Open peer connections.", len(now.links))
-    yield single("meshnode_handshaking", GAUGE, "Connections not yet authenticated.", now.handshaking)
-    links = dict(sorted(now.links.items())[:PEERS_SHOWN])
-    for name, help_text, of in (
+def _connection_metrics(meter: Meter, runtime: RuntimeMetrics) -> Iterator[MetricView]:
+    yield single("meshnode_links", GAUGE, "Open peer connections.", len(runtime.links))
+    yield single("meshnode_handshaking", GAUGE, "Connections not yet authenticated.", runtime.handshaking)
+    links = dict(sorted(runtime.links.items())[:PEERS_SHOWN])
+    for name, help_text, value_of in (
         ("in_flight_frames", "Frames sent and not acknowledged.", attrgetter("in_flight")),
         ("uncommitted_bytes", "Received bytes not yet on disk.", attrgetter("uncommitted_bytes")),
         ("unacknowledged_bytes", "Sent bytes not yet acknowledged by QUIC.", attrgetter("unacknowledged_bytes")),
         ("control_backlog_bytes", "Unacknowledged bytes on the control stream.", attrgetter("control_backlog_bytes")),
     ):
-        values: Numbers = {(short_text(site),): of(link) for site, link in links.items()}
+        values: Numbers = {(short_text(site),): value_of(link) for site, link in links.items()}
         yield labelled(f"meshnode_link_{name}", GAUGE, help_text, ["peer"], values)
-    passed: Numbers = {
-        (short_text(site), way): float(number)
+    traffic: Numbers = {
+        (short_text(site), direction): float(number)
         for site, link in links.items()
-        for way, number in (("received", link.received_bytes), ("sent", link.sent_bytes))
+        for direction, number in (("received", link.received_bytes), ("sent", link.sent_bytes))
     }
-    yield labelled("meshnode_link_bytes", GAUGE, "Bytes on the current connection.", ["peer", "direction"], passed)
+    yield labelled("meshnode_link_bytes", GAUGE, "Bytes on the current connection.", ["peer", "direction"], traffic)
     endpoint, frames = meter.endpoint, meter.frames
     yield _counts("meshnode_frames_total", "Frames by kind.", ["direction", "kind"], frames.frames.read())
     yield _counts("meshnode_frame_bytes_total", "Bytes of frames by kind.", ["direction", "kind"], frames.bytes.read())

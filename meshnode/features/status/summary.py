@@ -156,6 +156,7 @@ def _table_problem(
             return f"table {group.table} cannot sync: {unusable[group.table]}"
         if group.side == "ahead" and group.table in held:
             return f"{pluralize(held[group.table], 'event')} held for table {group.table}, which is missing here"
+        # The peer has received everything and still has not applied it, so its table may be missing or differ.
         if group.side == "behind" and not peer.behind and not peer.unconfirmed:
             for each in mismatches:
                 if (each.site, each.table) == (peer.site, group.table) and each.kind in ("table", "key"):

@@ -58,45 +58,49 @@ def snapshot_cursor() -> ChangeCursor:
     return ChangeCursor(_NEEDS_SNAPSHOT)
 
 
-def read_next_page(tx: Tx, place: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
+def read_next_page(tx: Tx, cursor: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
     """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed."""
-    if place.rows is None and queries.oldest_change(tx) <= place.seq + 1:
-        if page := queries.changes_since(tx, place.seq, limit, PAGE_BYTES):
+    if cursor.rows is None and queries.oldest_change(tx) <= cursor.seq + 1:
+        if page := queries.changes_since(tx, cursor.seq, limit, PAGE_BYTES):
             own = meta.read_bytes(tx, meta.SITE)
             page_views = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
             return page_views, ChangeCursor(page[-1].seq)
-        if is_retained(tx, place.seq):
-            return [], place
+        if is_retained(tx, cursor.seq):  # the page is empty because the feed has ended, not because of damage
+            return [], cursor
     # The changes that this reader needs were dropped, so it gets every row instead.
-    return _next_snapshot_page(tx, place.seq, place.rows or RowPlace(queries.last_change(tx), 0, b""), wanted, limit)
+    return _next_snapshot_page(tx, cursor.seq, cursor.rows or RowPlace(queries.last_change(tx), 0, b""), wanted, limit)
 
 
 def is_retained(tx: Tx, seq: int) -> bool:
     """Return whether the feed can continue after `seq`: it has not been trimmed, and its next change is readable."""
-    return queries.oldest_change(tx) <= seq + 1 and all(each[3] for each in changes.read_after(tx, seq, 1))
+    if queries.oldest_change(tx) > seq + 1:
+        return False
+    return all(change for _, _, _, change, _ in changes.read_after(tx, seq, 1))
 
 
 def _next_snapshot_page(
-    tx: Tx, seq: int, rows: RowPlace, wanted: Wanted, limit: int
+    tx: Tx, seq: int, start: RowPlace, wanted: Wanted, limit: int
 ) -> tuple[list[ChangeView], ChangeCursor]:
     """Return the next rows as changes that carry the subscriber's old `seq`.
 
     Only the final row carries the new `seq`, so a subscriber that stops early restarts the snapshot.
     """
     page_views: list[ChangeView] = []
-    room, place = PAGE_BYTES, rows
-    for at, view in _rows(tx, seq, rows, wanted, ROWS_AT_ONCE):
+    room, place = PAGE_BYTES, start
+    for row_place, view in _snapshot_rows(tx, seq, start, wanted, ROWS_AT_ONCE):
         if len(page_views) >= limit or room <= 0:
             return page_views, ChangeCursor(seq, place)
         page_views.append(view)
-        room -= len(at.key_bytes) + values_size(view.columns)
-        place = at
+        room -= len(row_place.key_bytes) + values_size(view.columns)
+        place = row_place
     if page_views:
-        page_views[-1] = msgspec.structs.replace(page_views[-1], seq=rows.seq)
-    return page_views, ChangeCursor(rows.seq)
+        page_views[-1] = msgspec.structs.replace(page_views[-1], seq=start.seq)
+    return page_views, ChangeCursor(start.seq)
 
 
-def _rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int) -> Iterator[tuple[RowPlace, ChangeView]]:
+def _snapshot_rows(
+    tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int
+) -> Iterator[tuple[RowPlace, ChangeView]]:
     """Yield every known row, including deleted and withheld ones."""
     registered = [
         (found.no, entry) for entry, found in queries.registered_tables(tx) if isinstance(found, ReplicatedTable)
@@ -110,6 +114,7 @@ def _rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int) -> It
 
 
 def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeView:
+    """Describe a row's current state as a change. A row that exists but is not in its table is withheld."""
     row = stored.row and row_view(stored.row)
     if row is None:
         op = changes.WITHHOLD if stored.state.exists else changes.DELETE

@@ -44,25 +44,30 @@ class ChangeFeed:
         }:
             raise NotFoundError(f"table {quoted(named)} is not registered: add it first")
         cursor = await self._storage().read(lambda tx: change_cursor.begin(tx, since))
-        storage, ahead = self._storage(), None
+        storage, prefetched = self._storage(), None
         read = partial(_read_page, named, with_rows)
         while not self._closed():
             changed = storage.changed.listen()
-            before = cursor
-            known = storage.last_change()
-            # The read-ahead predates `known`, so an empty one does not prove that there are no changes.
-            page, cursor = ahead if ahead and ahead[1] != cursor else await storage.read(partial(read, cursor))
+            previous_cursor = cursor
+            latest_seq = storage.last_change()  # None if this process is not the writer
+            # The read-ahead predates `latest_seq`, so an empty one does not prove that there are no changes.
+            if prefetched and prefetched[1] != cursor:
+                page, cursor = prefetched
+            else:
+                page, cursor = await storage.read(partial(read, cursor))
             if page:
                 yield page
-            caught_up = cursor == before or (known is not None and cursor == change_cursor.ChangeCursor(known))
+            caught_up = cursor == previous_cursor or (
+                latest_seq is not None and cursor == change_cursor.ChangeCursor(latest_seq)
+            )
             # Let the writer read the next page right after its commit, which saves a hand-over between threads.
-            with storage.ahead.register(partial(read, cursor)) as waiting:
+            with storage.ahead.register(partial(read, cursor)) as prefetch:
                 while caught_up and not self._closed():
                     await storage.changed.wait(changed, self._poll_s)
                     changed = storage.changed.listen()
-                    if known is None or storage.last_change() != known:
+                    if latest_seq is None or storage.last_change() != latest_seq:
                         break  # most notifications concern delivery to peers and add no change
-            ahead = waiting.found
+            prefetched = prefetch.found
 
 
 def check_sequence_number(since: int | None) -> None:
@@ -72,8 +77,8 @@ def check_sequence_number(since: int | None) -> None:
 
 
 def _read_page(
-    table: str | None, with_rows: bool, at: change_cursor.ChangeCursor, tx: Tx
+    table: str | None, with_rows: bool, cursor: change_cursor.ChangeCursor, tx: Tx
 ) -> tuple[ChangePage, change_cursor.ChangeCursor]:
-    found, then = change_cursor.read_next_page(tx, at, lambda text: table in (None, text), CHANGE_PAGE)
+    found, next_cursor = change_cursor.read_next_page(tx, cursor, lambda text: table in (None, text), CHANGE_PAGE)
     rows = row_queries.rows_of(tx, found) if with_rows else [None] * len(found)
-    return list(zip(found, rows, strict=True)), then
+    return list(zip(found, rows, strict=True)), next_cursor

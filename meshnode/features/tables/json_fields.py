@@ -80,7 +80,10 @@ def _is_structured(python: Any) -> bool:
 
 
 def _is_convertible(info: Any, seen: set[int]) -> bool:
-    """Return whether msgspec or the hooks below know every type within a type description."""
+    """Return whether every type within a msgspec type description can be converted to and from JSON.
+
+    `info` is a node of that description, or a tuple of nodes. `seen` has the ids of those visited, for recursive types.
+    """
     if isinstance(info, msgspec.inspect.CustomType):
         return issubclass(info.cls, PurePath) or pydantic_models.is_pydantic_type(info.cls)
     if getattr(info, "cls", None) is Attachment:

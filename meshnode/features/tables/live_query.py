@@ -84,17 +84,17 @@ async def query_rows(
 
 async def run_once(prepare: Callable[[], LiveQuery]) -> tuple[LiveQuery, list[Any]]:
     """Run a query on a thread of its own, and return it, closed, with its rows. Cancelling interrupts it."""
-    begun: list[LiveQuery] = []
+    started: list[LiveQuery] = []
 
     def run() -> tuple[LiveQuery, list[Any]]:
         with closing(prepare()) as query:
-            begun.append(query)
-            return query, query.look() or []
+            started.append(query)
+            return query, query.poll() or []
 
     try:
         return await asyncio.to_thread(run)
     except asyncio.CancelledError:
-        for query in begun:
+        for query in started:
             query.interrupt()
         raise
 
@@ -115,11 +115,11 @@ async def live_rows(
             notified, began = changed.listen(), loop.time()
             adopted = await host.storage.read(adopted_files.primary) if len(files) > 1 else None
             must_close = adopted is not None and adopted.options.profile.access is Access.WHEN_CLOSED
-            result = await loop.run_in_executor(thread, query.look_and_close if must_close else query.look)
+            result = await loop.run_in_executor(thread, query.poll_and_close if must_close else query.poll)
             took = loop.time() - began
             if result is not None:
                 yield result
-            await ChangeNotifier.wait(notified, LOOK_S if query.reads_others else None)
+            await ChangeNotifier.wait(notified, LOOK_S if query.reads_local_tables else None)
             if not host._ended():
                 await asyncio.sleep(max(REST_S, took))  # coalesces a burst of writes
     finally:
@@ -168,7 +168,7 @@ class LiveQuery:
     ) -> None:
         self.columns: list[str] = []  # of the last result
         self._limits = limits
-        self.reads_others = False  # whether it reads an unreplicated table
+        self.reads_local_tables = False  # whether it reads an unreplicated table
         self._sql = sql
         self._params = _convert_params(sql, params)
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
@@ -182,35 +182,37 @@ class LiveQuery:
         self._last: list[tuple[Any, ...]] | None = None
         self._version: _Version | None = None
         self._ended = False
-        self._closed_at: object = None  # the file's stamp at the last look, while the connection is closed
+        self._stamp_when_closed: object = None  # the file's stamp at the last poll, while the connection is closed
 
-    def look_and_close(self) -> list[Any] | None:
-        """Run `look`, then close an adopted file, because some files are synced only while nothing has them open."""
+    def poll_and_close(self) -> list[Any] | None:
+        """Run `poll`, then close an adopted file, because some files are synced only while nothing has them open."""
         stamp = database_stamp(self._file.path)
-        if stamp == self._closed_at and stamp[1] is None:  # a commit in a WAL can become visible without a write
+        has_wal = stamp[1] is not None  # a commit in a WAL can become visible without changing the stamp
+        if stamp == self._stamp_when_closed and not has_wal:
             return None
-        rows = self.look()
-        if self._other_files:
+        rows = self.poll()
+        if self._other_files:  # the last of the files is the store, which may stay open
             self._reader.close()
-            self._closed_at = stamp
+            self._stamp_when_closed = stamp
         return rows
 
-    def look(self) -> list[Any] | None:
+    def poll(self) -> list[Any] | None:
         """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
-        if self._closed_at is not None:
-            self._reader, self._version, self._closed_at = self._file.reader(), None, None
+        if self._stamp_when_closed is not None:
+            self._reader = self._file.reader()
+            self._version = self._stamp_when_closed = None
         try:
-            return self._look()
+            return self._poll_once()
         except UsageError as error:
             if self._add_aliases(str(error.__cause__ or "")):
-                return self.look()
+                return self.poll()
             if not (self._other_files and "no such table" in str(error)):
                 raise
         # This file lacks one of the query's tables, so try the next.
         self._reader.close()
         self._file, *self._other_files = self._other_files
         self._reader, self._version = self._file.reader(), None
-        return self.look()
+        return self.poll()
 
     def _add_aliases(self, error_text: str) -> bool:
         """Expose the former column names that an SQLite error mentions. Return whether to retry the query.
@@ -222,7 +224,7 @@ class LiveQuery:
         self._aliases |= missed
         return bool(missed)
 
-    def _look(self) -> list[Any] | None:
+    def _poll_once(self) -> list[Any] | None:
         """Run the query if its tables may have changed. Return the rows, or None if they are the same as last time."""
         with self._reader.snapshot() as tx:
             version = _version(tx)
@@ -235,7 +237,7 @@ class LiveQuery:
             # Only the typed views read this internal table, which must not make the query rerun at every commit.
             if shadowed and not typed_sql.mentions(self._sql, typed_sql.STATES_TABLE):
                 self._reads.discard(typed_sql.STATES_TABLE)
-            self.reads_others = not self._reads <= _mesh_tables(tx).keys()
+            self.reads_local_tables = not self._reads <= _mesh_tables(tx).keys()
             self._version = version
         if self._last is not None and _rows_equal(self._last, rows):
             return None
@@ -247,13 +249,15 @@ class LiveQuery:
         """Return the result's column names, with a renamed column under the name that the row type has for it."""
         fields = {field.column for field in self._row_type.fields}
         missing = fields.difference(self.columns)
-        own = {table.aliases[name]: name for table in self._tables for name in missing & table.aliases.keys()}
-        return [name if name in fields else own.get(name, name) for name in self.columns]
+        field_of_column = {
+            table.aliases[name]: name for table in self._tables for name in missing & table.aliases.keys()
+        }
+        return [name if name in fields else field_of_column.get(name, name) for name in self.columns]
 
     def interrupt(self) -> None:
         """Abort the running query."""
         self._ended = True
-        with suppress(self._file.sqlite.ProgrammingError):  # it is closed between looks
+        with suppress(self._file.sqlite.ProgrammingError):  # it is closed between polls
             self._reader.interrupt()
 
     def close(self) -> None:
@@ -265,7 +269,7 @@ class LiveQuery:
 
         The change feed covers only replicated tables. For any other, or if the feed was trimmed, every commit counts.
         """
-        if self.reads_others or before.schema != now.schema:
+        if self.reads_local_tables or before.schema != now.schema:
             return before != now
         if before.change == now.change:
             return False
@@ -279,6 +283,7 @@ class LiveQuery:
         return newest is not None or queries.oldest_change(tx) > before.change + 1
 
     def _run(self, tx: Tx) -> tuple[list[str], list[tuple[Any, ...]]]:
+        """Execute the SELECT within its limits, noting the tables that it reads. Return its column names and rows."""
         self._reads.clear()
         if self._limits:
             self._reader.limit_values(self._limits.value_bytes or self._limits.bytes)
@@ -306,9 +311,11 @@ class LiveQuery:
                 raise
             what = "only a SELECT can be run here" if "not authorized" in str(error) else str(error)
             raise UsageError(f"{short_sql(self._sql)}: {what}") from error
-        twice = {name for name in names if names.count(name) > 1}
-        if twice:
-            raise UsageError(f"{short_sql(self._sql)} has several columns named {min(twice)!r}; rename them with AS")
+        duplicates = {name for name in names if names.count(name) > 1}
+        if duplicates:
+            raise UsageError(
+                f"{short_sql(self._sql)} has several columns named {min(duplicates)!r}; rename them with AS"
+            )
         return names, rows
 
     def _view(self, names: Sequence[str], values: Sequence[Any]) -> RowView:

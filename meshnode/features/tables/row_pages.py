@@ -44,7 +44,7 @@ class RowPages:
         self._name = name
         self._condition = condition
         self._order = parse_order(order_by, condition.row_type)
-        self._left = limit
+        self._remaining = limit
         self._skip = offset
         self._after: tuple[Scalar, ...] | None = None
         self._source: str | None = None
@@ -58,17 +58,19 @@ class RowPages:
     def read(self, tx: Tx, without: Container[bytes] = ()) -> list[RowView]:
         """Return the next page, `without` some encoded keys. A sorted result is one page, so it is sorted once."""
         table = queries.Table(tx, *self._name)
-        _check(table.destination, self._condition, [name for name, _ in self._order])
+        _check_columns(table.destination, self._condition, [name for name, _ in self._order])
         if (columns := list(table.destination.columns)) != self._columns:  # one may be renamed between pages
             self._columns, self._source = columns, None
             self.row_type = self._condition.row_type.for_table(table.destination)
-        size = self._left if self._order else _PAGE if self._left is None else min(self._left, _PAGE)
-        with blaming(self._condition), closing(self._keys(tx, table.destination)) as keys:
+        size = self._remaining  # None for no limit
+        if not self._order:
+            size = _PAGE if size is None else min(size, _PAGE)
+        with reporting_invalid(self._condition), closing(self._keys(tx, table.destination)) as keys:
             found = (row for row in _visible(table, keys, self.row_type) if row.key_bytes not in without)
             page = list(islice(found, self._skip, None if size is None else self._skip + size))
         self._skip = 0
-        self._left = None if self._left is None else self._left - len(page)
-        self.done = len(page) != size or self._left == 0
+        self._remaining = None if self._remaining is None else self._remaining - len(page)
+        self.done = len(page) != size or self._remaining == 0
         if page:
             self._after = tuple(page[-1].key[column.name] for column in table.destination.key)
         return [row_view(row) for row in page]
@@ -83,8 +85,8 @@ class RowPages:
 def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[dict[str, Any]]:
     """Return the keys of all matching rows. Raises UsageError for an invalid condition."""
     destination = table.destination
-    _check(destination, condition)
-    with blaming(condition):
+    _check_columns(destination, condition)
+    with reporting_invalid(condition):
         keys = _select_keys(tx, destination, _source(tx, destination, condition), condition).fetchall()
     return [row.key for row in _visible(table, keys, condition.row_type.for_table(destination))]
 
@@ -92,13 +94,12 @@ def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[di
 def row_count(tx: Tx, name: tuple[str, str], condition: Condition) -> int:
     """Count the matching SQL rows that the row type does not hide. Raises UsageError for an invalid condition."""
     table = queries.Table(tx, *name)
-    _check(table.destination, condition)
+    _check_columns(table.destination, condition)
     row_type = condition.row_type.for_table(table.destination)
     complete = typed_sql.complete_rows(tx, table, row_type.hides) if row_type.fields else ""
-    with blaming(condition):
-        sql = (
-            f"SELECT count(*) FROM {_source(tx, table.destination, condition, where=complete)} WHERE {_term(condition)}"  # noqa: S608
-        )
+    with reporting_invalid(condition):
+        source = _source(tx, table.destination, condition, where=complete)
+        sql = f"SELECT count(*) FROM {source} WHERE {_where_term(condition)}"  # noqa: S608
         return int(tx.execute(sql, condition.parameters).fetchall()[0][0])
 
 
@@ -113,7 +114,7 @@ def parse_order(order_by: str | Sequence[str], row_type: RowType[Any]) -> list[t
     return order
 
 
-def _check(table: ReplicatedTable, condition: Condition, ordered: Sequence[str] = ()) -> None:
+def _check_columns(table: ReplicatedTable, condition: Condition, ordered: Sequence[str] = ()) -> None:
     """Raise RowError if the table does not fit the row type, or lacks a column that was named."""
     condition.row_type.check(table)
     for name in (*condition.columns, *ordered):
@@ -122,7 +123,10 @@ def _check(table: ReplicatedTable, condition: Condition, ordered: Sequence[str] 
 
 
 def _source(tx: Tx, table: ReplicatedTable, condition: Condition, order: str = "", *, where: str = "") -> str:
-    """Return the subquery to select from. It repeats the key as stored, since a Decimal key compares differently."""
+    """Return a subquery that shows the table as the row type reads it, for the condition and order to run on.
+
+    It adds the raw key under aliases, for paging: the typed form of a Decimal key sorts differently.
+    """
     sql = f"{condition.sql} {order}"
     expressions = typed_sql.column_expressions(tx, table, condition.row_type.fields, sql)
     keys = [f"{quote(column.name)} AS {alias}" for column, alias in zip(table.key, _key_aliases(table), strict=True)]
@@ -135,7 +139,7 @@ def _key_aliases(table: ReplicatedTable) -> list[str]:
     return [f"meshnode_key_{number}" for number in range(len(table.key))]
 
 
-def _term(condition: Condition) -> str:
+def _where_term(condition: Condition) -> str:
     return f"({condition.sql}\n)" if condition.sql else "1"  # the condition may end in a comment
 
 
@@ -148,7 +152,7 @@ def _select_keys(
     after: tuple[Scalar, ...] | None = None,
 ) -> Any:
     key = ", ".join(_key_aliases(table))
-    where = _term(condition) + ("" if after is None else f" AND ({key}) > ({', '.join('?' * len(after))})")
+    where = _where_term(condition) + ("" if after is None else f" AND ({key}) > ({', '.join('?' * len(after))})")
     typed_sql.prepare(tx)  # a later page may be on another connection
     sql = f"SELECT {key} FROM {source} WHERE {where} ORDER BY {', '.join((*order, key))}"  # noqa: S608
     return tx.execute(sql, (*condition.parameters, *(after or ())))
@@ -165,7 +169,7 @@ def _visible(table: queries.Table, keys: Any, row_type: RowType[Any]) -> Iterato
 
 
 @contextmanager
-def blaming(condition: Condition) -> Iterator[None]:
+def reporting_invalid(condition: Condition) -> Iterator[None]:
     """Turn SQLite's complaint about the caller's SQL into a UsageError."""
     try:
         yield

@@ -62,9 +62,11 @@ class RowType(Generic[T]):
         """Return a row type that also finds its fields under the other names of the table's renamed columns."""
         if not (table.aliases and self.fields):
             return self
-        own = {table.current_name(name): name for name in self._by_column}
+        field_of_column = {table.current_name(name): name for name in self._by_column}
         bound = copy(self)
-        bound._field_names = own | {alias: own[name] for alias, name in table.aliases.items() if name in own}
+        bound._field_names = field_of_column | {
+            alias: field_of_column[name] for alias, name in table.aliases.items() if name in field_of_column
+        }
         return bound
 
     def _field_name(self, column: str) -> str:
@@ -220,6 +222,7 @@ class RowType(Generic[T]):
         for field in self.fields:
             column = columns.pop(destination.current_name(field.column), None)
             if column is None and destination.current_name(field.column) in destination.columns:
+                # An earlier field has taken this column, under another of its names.
                 raise RowError(self.table, field.column, SHARED_COLUMN)
             if column is None:
                 add = f"ALTER TABLE {destination.quoted} ADD COLUMN {quote(field.column)} {field.kind.sql}"

@@ -109,7 +109,8 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> li
     """
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
-    changes = [each for each in changes if each.columns or each.view is None]  # a later edit may have taken its cells
+    # Two edits of a cell with a merge rule are combined into the later one, which can leave the earlier one empty.
+    changes = [each for each in changes if each.columns or each.view is None]
     events = write_changes(context, tx, changes, changeset=True) if changes else []
     plan.unseen.record()
     return events
@@ -156,7 +157,7 @@ class _Planned(NamedTuple):
     """A row as the next write finds it."""
 
     row: queries.Row | None  # None if it does not exist, or the row type hides it
-    dead: RowState | None = None  # the state of a deleted or incomplete row, which an insert replaces
+    deleted_state: RowState | None = None  # the state of a deleted or incomplete row, which an insert replaces
 
     def with_columns(self, columns: Mapping[str, Any]) -> _Planned:
         assert self.row is not None
@@ -181,32 +182,36 @@ class _Plan:
         if write.condition is not None:
             return self._delete_all(write, destination, matching_keys(self._tx, table, write.condition))
         write = write.for_table(destination)
-        key, columns = _split(destination, write)
+        key, columns = _split_key(destination, write)
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
         if not destination.resolves(complete_key(self._tx, destination, key)):
             return [change]  # the engine reports the invalid key
-        at = (destination.no, cbor.encode(key))
-        before = self._rows[at] if at in self._rows else _stored(table, key, write.row_type)
+        row_id = (destination.no, cbor.encode(key))
+        before = self._rows[row_id] if row_id in self._rows else _load_row(table, key, write.row_type)
         if write.base is None:
-            self._rule_edits.overwrite(at, change.columns)
+            self._rule_edits.overwrite(row_id, change.columns)
         if write.intent is Intent.DELETE:
-            self._rows[at] = _Planned(None)
+            self._rows[row_id] = _Planned(None)
             return [change]
         if write.base is not None:
-            return self._edit(write, table, change, at, before)
+            return self._plan_edit(write, table, change, row_id, before)
         if before.row is None and write.intent is Intent.PATCH:
             raise _no_row_to_patch(destination.text, key)
         # An insert, or an upsert over what an offline edit has left of a deleted row.
-        if before.row is None or (before.dead is not None and write.intent is Intent.UPSERT):
-            columns = {**_written(before.row), **columns}
-            self._rows[at] = _Planned(queries.Row(key, columns, at[1], [], []))
+        if before.row is None or (before.deleted_state is not None and write.intent is Intent.UPSERT):
+            columns = {**_written_cells(before.row), **columns}
+            self._rows[row_id] = _Planned(queries.Row(key, columns, row_id[1], [], []))
             change = replace(change, columns=columns)
-            return [change] if before.dead is None else insert_over(self._context, destination, before.dead, change)
+            return (
+                [change]
+                if before.deleted_state is None
+                else insert_over(self._context, destination, before.deleted_state, change)
+            )
         if write.intent is Intent.UPSERT:
             columns = {name: value for name, value in columns.items() if _differs(before.row, name, value, write)}
             if not columns:
                 return []
-        self._rows[at] = before.with_columns(columns)
+        self._rows[row_id] = before.with_columns(columns)
         return _with_defaults(replace(change, columns=columns), destination, before.row, write)
 
     def _delete_all(
@@ -215,12 +220,14 @@ class _Plan:
         """Plan the deletion of those of the rows that no earlier write has deleted."""
         rows = [((table.no, cbor.encode(without_internal(key))), key) for key in keys]
         gone = _Planned(None)
-        changes = [LocalChange(write.schema, write.table, key, None) for at, key in rows if self._rows.get(at) != gone]
-        self._rows.update((at, gone) for at, _ in rows)
+        changes = [
+            LocalChange(write.schema, write.table, key, None) for row_id, key in rows if self._rows.get(row_id) != gone
+        ]
+        self._rows.update((row_id, gone) for row_id, _ in rows)
         return changes
 
-    def _edit(
-        self, write: RequestedWrite, table: queries.Table, change: LocalChange, at: RowId, before: _Planned
+    def _plan_edit(
+        self, write: RequestedWrite, table: queries.Table, change: LocalChange, row_id: RowId, before: _Planned
     ) -> list[LocalChange]:
         """Plan a write of the columns that differ from its base, as if it had been made offline."""
         base, stored = write.base or {}, table.find(change.key)
@@ -228,20 +235,21 @@ class _Plan:
             raise UsageError(
                 f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
             )
-        merged = table.destination.merged_columns  # there even this device's later write, or an equal one, is an edit
-        columns = {
-            name: value
-            for name, value in write.columns.items()
-            if name not in change.key and not (name in base and _same(base[name], value))
-            if before.row is None or _differs(before.row, name, value, write) or (name in merged and name in base)
-        }
+        merged = table.destination.merged_columns
+        columns = {}
+        for name, value in write.columns.items():
+            is_edited = name not in change.key and not (name in base and _same(base[name], value))
+            # Under a merge rule, an edit counts even if the cell has that value: two devices may each have added 1.
+            has_rule = name in merged and name in base
+            if is_edited and (before.row is None or _differs(before.row, name, value, write) or has_rule):
+                columns[name] = value
         if not columns:
             return []
-        stale: dict[str, Scalar] = {}
+        stale: dict[str, Scalar] = {}  # the value that the caller saw, for each column that has changed since
         with_rule: list[str] = []
-        if before.row is None or before.dead is not None:
+        if before.row is None or before.deleted_state is not None:
             # The row was deleted since it was read. That is a conflict if another device did it, else a mistake.
-            tombstone = None if stored is None or at in self._rows else stored.state.tombstone
+            tombstone = None if stored is None or row_id in self._rows else stored.state.tombstone
             if stored is None or tombstone is None or tombstone[SITE_OF_RANK] == self._context.site:
                 raise no_row_to_edit(table.destination.text, change.key)
             self.unseen.add_delete(table, stored)
@@ -249,29 +257,40 @@ class _Plan:
             change = replace(change, key=queries.key_of(stored.key_bytes))  # with the deleted row's token
         else:
             with_rule = [name for name in columns if name in merged and name in base]
-            conflicts = conflict_store.derived(self._tx, at[0], stored.key_bytes) if with_rule and stored else []
+            conflicts = conflict_store.derived(self._tx, row_id[0], stored.key_bytes) if with_rule and stored else []
             in_conflict = {each.column for each in conflicts}
             for name in with_rule:
                 current = before.row.columns.get(name) if _differs(before.row, name, base[name], write) else base[name]
                 edit = CellEdit(base[name], columns[name], current, columns)
                 stale |= self._rule_edits.apply(
-                    at, name, table.destination.merge_rules[name], edit, is_forked=name in in_conflict
+                    row_id, name, table.destination.merge_rules[name], edit, is_forked=name in in_conflict
                 )
-            self._rows[at] = before.with_columns(columns)
+            self._rows[row_id] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
-            # Find the cells whose current values this write replaces although the caller never saw them.
-            written = (
-                name for name in columns if name in stored.state.columns and (name in stale or name not in with_rule)
-            )
-            seen = {**base, **stale}
-            changed = [name for name in written if _differs(stored.row, name, seen.get(name), write)]
-            self.unseen.add_cells(table, stored, [name for name in changed if name in table.destination.listed_columns])
-            by_others = (name for name in changed if stored.state.columns[name][SITE_OF_RANK] != self._context.site)
-            stale |= {name: seen.get(name) for name in by_others}
+            overwritten = [name for name in columns if name in stale or name not in with_rule]  # not merged by a rule
+            stale |= self._collect_unseen(write, table, stored, overwritten, seen={**base, **stale})
         self._context.pending.stale_edits += not merged.isdisjoint(stale)
         # The base shows only the winners, so the edit ends no conflict.
         change = replace(change, columns=columns, view=View(stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
+
+    def _collect_unseen(
+        self,
+        write: RequestedWrite,
+        table: queries.Table,
+        stored: queries.StoredRow,
+        overwritten: Iterable[str],
+        seen: Mapping[str, Scalar],
+    ) -> dict[str, Scalar]:
+        """Add to `unseen` the overwritten cells whose stored values differ from those that the caller has `seen`.
+
+        Return the seen values of those that another device wrote.
+        """
+        assert stored.row is not None
+        ranks = stored.state.columns
+        changed = [name for name in overwritten if name in ranks and _differs(stored.row, name, seen.get(name), write)]
+        self.unseen.add_cells(table, stored, [name for name in changed if name in table.destination.listed_columns])
+        return {name: seen.get(name) for name in changed if ranks[name][SITE_OF_RANK] != self._context.site}
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:
@@ -290,13 +309,13 @@ def _with_defaults(
     if not table.merge_rules or row is None or write.row_type is None or not write.row_type.fields:
         return [change]
     defaults = {}
-    for name in table.merged_columns.intersection(change.columns or ()).difference(_written(row)):
+    for name in table.merged_columns.intersection(change.columns or ()).difference(_written_cells(row)):
         with suppress(RowError):  # the field has no default
             defaults[name] = write.row_type.rewritten(name, row)
     return starting_from(change, defaults)
 
 
-def _split(destination: ReplicatedTable, write: RequestedWrite) -> tuple[dict[str, Any], Mapping[str, Scalar]]:
+def _split_key(destination: ReplicatedTable, write: RequestedWrite) -> tuple[dict[str, Any], Mapping[str, Scalar]]:
     """Return a write's key and its other columns."""
     if write.key is not None:
         return named_key(destination, write.key), write.columns
@@ -307,20 +326,20 @@ def _split(destination: ReplicatedTable, write: RequestedWrite) -> tuple[dict[st
     )
 
 
-def _stored(table: queries.Table, key: Mapping[str, Any], row_type: RowType[Any] | None) -> _Planned:
+def _load_row(table: queries.Table, key: Mapping[str, Any], row_type: RowType[Any] | None) -> _Planned:
     """Return a row as its type reads it, with its merge state if an insert would have to overcome a delete."""
     found = table.find(key)
     if found is None:
         return _Planned(None)
     if found.row is None:
-        # A deleted row with a birth token is replaced under a new token.
+        # There is no delete to overcome if the row is only withheld, or if an insert gets a new key (a new token).
         return _Planned(None, None if found.state.exists or table.destination.has_token else found.state)
     if row_type is not None and row_type.hides(found.row):
         return _Planned(None, found.state)
     return _Planned(found.row, found.state if found.row.incomplete else None)
 
 
-def _written(row: queries.Row | None) -> dict[str, Any]:
+def _written_cells(row: queries.Row | None) -> dict[str, Any]:
     return {} if row is None else {name: value for name, value in row.columns.items() if name not in row.cleared}
 
 

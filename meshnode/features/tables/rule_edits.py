@@ -39,13 +39,14 @@ class RuleEdits:
         # The transaction has edited this cell before, so combine the two into one edit.
         if earlier := edits.get(name):
             del earlier.columns[name]
-            both = merge_values(rule, edit.base, edit.value, earlier.value)
-            edit = earlier._replace(value=edit.value if both is CONFLICT else both, columns=edit.columns)
-        edits[name], values = edit, (edit.base, edit.value, edit.current)
+            combined = merge_values(rule, edit.base, edit.value, earlier.value)
+            edit = earlier._replace(value=edit.value if combined is CONFLICT else combined, columns=edit.columns)
+        edits[name] = edit
+        values = (edit.base, edit.value, edit.current)
         is_long = any(isinstance(each, str) and len(each) > INLINE_MERGE_CHARACTERS for each in values)
         # The base may have a losing edit that this one undoes. Only sums can be merged in any order.
-        must_wait = is_long or (is_forked and rule is not MergeRule.SUM)
-        merged = CONFLICT if must_wait and edit.base != edit.current else merge_values(rule, *values)
+        cannot_merge_here = is_long or (is_forked and rule is not MergeRule.SUM)
+        merged = CONFLICT if cannot_merge_here and edit.base != edit.current else merge_values(rule, *values)
         edit.columns[name] = edit.value if merged is CONFLICT else merged
         return {name: edit.base} if merged is CONFLICT else {}
 

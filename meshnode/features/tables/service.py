@@ -120,6 +120,8 @@ class TableService:
         return await self._changed_table(table_text(schema, name))
 
     async def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
+        """Apply a table's declared indexes, without making the node rescan its tables for the schema change."""
+
         def change(context: Context, tx: Tx) -> None:
             before = catalog.version_now(tx)
             set_indexes(tx, context.env.sqlite, name, indexes)

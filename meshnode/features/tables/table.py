@@ -135,6 +135,7 @@ class Table(Generic[T]):
         try:
             await add(keys, declared, merge=merge)
         except RegistrationError:
+            # The table may exist with other columns, from another version of the application. If so, extend it.
             found = await self._host.storage.read(self._definition)
             if found is None:
                 raise

@@ -112,19 +112,19 @@ def _with_default(tx: Tx, table: ReplicatedTable, column: Column, field: Field) 
     """
     name, default = quote(column.name), field.stored_default()
     if default is None and not (column.shows_default and field.optional):
-        return name
+        return name  # no default to fill in, and no SQL default to turn back into None
     literal = _literal(tx, default)
-    unwritten = (
+    is_unwritten = (
         f"{name} IS ({column.default}) AND {name} IS NOT {literal}" if column.shows_default else f"{name} IS NULL"
     )
-    if tx.execute(f"SELECT 1 FROM {table.quoted} WHERE {unwritten} LIMIT 1").fetchone() is None:  # noqa: S608
+    if tx.execute(f"SELECT 1 FROM {table.quoted} WHERE {is_unwritten} LIMIT 1").fetchone() is None:  # noqa: S608
         return name
     if field.optional or column.shows_default:  # the same SQL value may also have been written
         key = ", ".join(f"{_literal(tx, each.name)}, {table.quoted}.{quote(each.name)}" for each in table.key)
         row = f"s.table_no = {table.no} AND s.key = meshnode_key({key})"
         state = f"SELECT s.state FROM main.{STATES_TABLE} AS s WHERE {row}"  # noqa: S608
-        unwritten += f" AND NOT meshnode_has(({state}), {_literal(tx, column.name)})"
-    value = f"CASE WHEN {unwritten} THEN {literal} ELSE {name} END"
+        is_unwritten += f" AND NOT meshnode_has(({state}), {_literal(tx, column.name)})"
+    value = f"CASE WHEN {is_unwritten} THEN {literal} ELSE {name} END"
     # An expression has no affinity unless it is a CAST.
     keeps_affinity = column.affinity is not Affinity.BLOB and column.affinity.value == field.kind.sql
     return f"CAST({value} AS {'TEXT' if column.affinity is Affinity.TEXT else 'NUMERIC'})" if keeps_affinity else value

@@ -69,8 +69,10 @@ class UnseenWrites:
         detector = ConflictDetector(self._context, self._tx, local=True)
         for table, key, column, theirs in self._found:
             state = row_states.get(self._tx, table.destination.no, key)
-            rank = None if state is None else state.upsert if column is None else state.columns.get(column)
-            if state is not None and rank is not None:
+            if state is None:
+                continue
+            rank = state.upsert if column is None else state.columns.get(column)  # of the write that replaced it
+            if rank is not None:
                 written = {name: each for name, each in state.columns.items() if each == rank}
                 values = lookup_values(self._tx, self._context.sites, written)
                 ours = Side(rank, values if column is None else values[column])

@@ -34,10 +34,14 @@ def missing_columns(
             f"table {table.text!r} has the key {table_key}, not {list(key)}; a key cannot change, so use a new table"
         )
     declared = {column.name: column.declared for column in (*table.key, *table.columns.values())}
-    latest, missing, taken = latest_names(renamed), {}, set()
+    latest = latest_names(renamed)
+    missing = {}
+    taken = set()  # the columns that earlier fields use
     for field in row_type.fields:
-        names = map(table.current_name, (field.column, *(old for old in latest if latest[old] == field.column)))
-        column, problem = next((each for each in names if each in declared), None), ""
+        former_names = [old for old, new in latest.items() if new == field.column]
+        candidates = map(table.current_name, (field.column, *former_names))
+        column = next((each for each in candidates if each in declared), None)
+        problem = ""
         if column is None and field.required:
             problem = "it is new, so existing rows have no value for it; give it a default or make it optional"
         elif column is None:

@@ -18,7 +18,7 @@ from meshnode.engine.schema.publishing import publish
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import RegistrationError
 from meshnode.features.definitions import follow
-from meshnode.features.definitions.exchange import exchange
+from meshnode.features.definitions.service import exchange
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.schema_codec import seal_schema_record

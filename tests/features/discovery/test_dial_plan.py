@@ -22,7 +22,7 @@ POLICY = DialPolicy()
 
 def plan_of(*members: bytes, draw: float = 1.0) -> DialPlan:
     plan = DialPlan(OWN, lambda: draw)
-    plan.members([OWN, *members], 0.0)
+    plan.set_members([OWN, *members], 0.0)
     return plan
 
 
@@ -37,8 +37,8 @@ def fail(plan: DialPlan, now: float, code: CloseCode | None = None) -> float:
 
 def test_the_smaller_site_dials_immediately_and_the_larger_one_waits() -> None:
     plan = plan_of(SMALL, LARGE)
-    plan.seen(LARGE, b"boot", [HERE], 5.0)
-    plan.seen(SMALL, b"boot", [THERE], 5.0)
+    plan.record_announcement(LARGE, b"boot", [HERE], 5.0)
+    plan.record_announcement(SMALL, b"boot", [THERE], 5.0)
     assert plan.due(5.0) == [Attempt(LARGE, LARGE, (HERE,))]
     assert plan.next_due() == 5.0 + POLICY.yield_s
     assert plan.due(5.0 + POLICY.yield_s) == [Attempt(SMALL, SMALL, (THERE,))]
@@ -46,15 +46,15 @@ def test_the_smaller_site_dials_immediately_and_the_larger_one_waits() -> None:
 
 def test_non_members_own_site_and_sites_without_addresses_are_not_dialed() -> None:
     plan = plan_of(LARGE)
-    plan.seen(SMALL, b"", [HERE], 0.0)
-    plan.seen(OWN, b"", [HERE], 0.0)
+    plan.record_announcement(SMALL, b"", [HERE], 0.0)
+    plan.record_announcement(OWN, b"", [HERE], 0.0)
     assert plan.due(100.0) == []
     assert plan.next_due() is None
 
 
 def test_a_site_that_is_linked_or_being_dialed_is_left_alone() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     assert plan.due(1000.0) == []
     plan.succeeded(attempt, HERE, LARGE, 1.0)
@@ -65,7 +65,7 @@ def test_a_site_that_is_linked_or_being_dialed_is_left_alone() -> None:
 
 def test_an_unresponsive_site_is_redialed_until_its_link_answers() -> None:
     plan = plan_of(LARGE)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     plan.mark_unresponsive(LARGE, 0.0)  # no effect without a connection
     plan.linked(LARGE, 0.0)
     assert plan.due(10.0) == []
@@ -74,14 +74,14 @@ def test_an_unresponsive_site_is_redialed_until_its_link_answers() -> None:
     (attempt,) = plan.due(10.0)
     plan.failed(attempt, 10.5)
     assert plan.due(10.5 + POLICY.base_s) != [], "as long as the doubt stands, with pauses as ever"
-    plan.trusted(LARGE)
+    plan.mark_responsive(LARGE)
     assert plan.next_due() is None
 
 
 @pytest.mark.parametrize("became", ["linked", "unlinked"])
 def test_unresponsive_state_does_not_carry_over_to_the_next_link(became: str) -> None:
     plan = plan_of(LARGE)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     plan.linked(LARGE, 0.0)
     plan.mark_unresponsive(LARGE, 10.0)
     if became == "linked":
@@ -95,7 +95,7 @@ def test_unresponsive_state_does_not_carry_over_to_the_next_link(became: str) ->
 @pytest.mark.parametrize("news", ["doubt", "network", "address"])
 def test_a_new_address_does_not_wait_for_a_stalled_attempt(news: str) -> None:
     plan = plan_of(LARGE, draw=0.0)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     (old,) = plan.due(0.0)
     plan.linked(LARGE, 1.0) if news == "doubt" else None
 
@@ -105,7 +105,7 @@ def test_a_new_address_does_not_wait_for_a_stalled_attempt(news: str) -> None:
         elif news == "network":
             plan.network_changed(now)
         else:
-            plan.seen(LARGE, b"boot", [THERE], now)
+            plan.record_announcement(LARGE, b"boot", [THERE], now)
 
     tell(2.0)
     (new,) = plan.due(2.0)
@@ -120,8 +120,8 @@ def test_a_new_address_does_not_wait_for_a_stalled_attempt(news: str) -> None:
 
 def test_a_static_address_that_answered_as_a_member_is_not_dialed_a_second_time() -> None:
     plan = plan_of(LARGE)
-    plan.static([HERE], 0.0)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_static_peers([HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     attempts = {attempt.target: attempt for attempt in plan.due(0.0)}
     assert len(attempts) == 1, "the other would be a second link to the same site"
     (attempt,) = attempts.values()
@@ -133,9 +133,9 @@ def test_a_static_address_that_answered_as_a_member_is_not_dialed_a_second_time(
 
 def test_a_static_address_is_not_dialed_a_second_time_where_the_member_was_dialed_first() -> None:
     plan = plan_of(LARGE)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     (attempt,) = plan.due(1.0)
-    plan.static([HERE], 1.0)
+    plan.set_static_peers([HERE], 1.0)
     plan.succeeded(attempt, HERE, LARGE, 1.1)
     plan.linked(LARGE, 1.1)
     assert plan.due(1000.0) == []
@@ -143,24 +143,24 @@ def test_a_static_address_is_not_dialed_a_second_time_where_the_member_was_diale
 
 def test_a_removed_static_address_is_forgotten_during_an_attempt() -> None:
     plan = plan_of(LARGE)
-    plan.static([HERE, THERE], 0.0)
+    plan.set_static_peers([HERE, THERE], 0.0)
     attempts = plan.due(0.0)
-    plan.static([THERE], 0.1)
+    plan.set_static_peers([THERE], 0.1)
     for attempt in attempts:
         plan.succeeded(attempt, attempt.addresses[0], LARGE, 0.2)
     assert plan.owners == {THERE: LARGE}
-    plan.static([], 0.3)
+    plan.set_static_peers([], 0.3)
     assert (plan.owners, [name for name in plan.reasons(0.3) if isinstance(name, Address)]) == ({}, [])
-    plan.static([HERE], 1.0)
+    plan.set_static_peers([HERE], 1.0)
     (attempt,) = plan.due(1.0)
-    plan.static([], 1.1)
+    plan.set_static_peers([], 1.1)
     plan.failed(attempt, 1.2, CloseCode.NOT_A_MEMBER, LARGE)
     assert plan.owners == {}
 
 
 def test_a_link_that_closed_unnoticed_is_redialed() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     plan.succeeded(attempt, HERE, LARGE, 1.0)
     assert plan.due(1.0 + POLICY.base_s) == []  # a new connection gets time for its hello
@@ -172,13 +172,13 @@ def test_a_link_that_closed_unnoticed_is_redialed() -> None:
 def test_a_requested_redial_survives_late_attempt_results(linked: bool, static: bool) -> None:
     plan = plan_of(LARGE)
     if static:
-        plan.static([HERE], 0.0)
-    plan.remembered(LARGE, [HERE], 0.0)
+        plan.set_static_peers([HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     if linked:  # and closed before the dialer learned of it
         plan.linked(LARGE, 0.5)
         plan.unlinked(LARGE, 0.6, CloseCode.RETIRED)
-    plan.again(LARGE, 0.6)
+    plan.redial(LARGE, 0.6)
     if linked:
         plan.succeeded(attempt, HERE, LARGE, 0.7)
     else:
@@ -191,7 +191,7 @@ def test_a_requested_redial_survives_late_attempt_results(linked: bool, static: 
 
 def test_a_refusal_right_after_the_handshake_keeps_its_long_pause() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     plan.linked(LARGE, 1.0)
     plan.unlinked(LARGE, 1.1, CloseCode.NOT_A_MEMBER)  # before the dial reported its result
@@ -201,14 +201,14 @@ def test_a_refusal_right_after_the_handshake_keeps_its_long_pause() -> None:
 
 def test_backoff_doubles_up_to_the_cap_with_jitter() -> None:
     plan = plan_of(LARGE)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     waits, now = [], 0.0
     for _ in range(9):
         waits.append(fail(plan, now))
         now += waits[-1]
     assert waits == [1, 2, 4, 8, 16, 32, 60, 60, 60]
     half = plan_of(LARGE, draw=0.5)
-    half.remembered(LARGE, [HERE], 0.0)
+    half.set_stored_addresses(LARGE, [HERE], 0.0)
     assert fail(half, 0.0) == 0.5
 
 
@@ -216,9 +216,9 @@ def test_redials_of_a_hundred_peers_are_spread_out_after_an_outage() -> None:
     source = random.Random(7)
     plan = DialPlan(OWN, source.random)
     sites = [b"\xff" + n.to_bytes(15, "big") for n in range(100)]
-    plan.members(sites, 0.0)
+    plan.set_members(sites, 0.0)
     for site in sites:
-        plan.remembered(site, [HERE], 0.0)
+        plan.set_stored_addresses(site, [HERE], 0.0)
         plan.linked(site, 0.0)
     for site in sites:
         plan.unlinked(site, 1000.0)
@@ -236,7 +236,7 @@ def test_redials_of_a_hundred_peers_are_spread_out_after_an_outage() -> None:
 @pytest.mark.parametrize("code", sorted(PERSISTENT_FAILURES))
 def test_a_persistent_refusal_always_backs_off_for_long(code: CloseCode) -> None:
     plan = plan_of(LARGE, draw=0.0)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     wait = fail(plan, 0.0, code)
     assert wait == POLICY.lasting_s / 2
     for now in range(1, 11):
@@ -247,16 +247,16 @@ def test_a_persistent_refusal_always_backs_off_for_long(code: CloseCode) -> None
 @pytest.mark.parametrize("news", ["boot", "address", "network"])
 def test_new_information_resets_the_backoff(news: str) -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"one", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"one", [HERE], 0.0)
     for now in (0.0, 1000.0, 2000.0, 3000.0):
         fail(plan, now, CloseCode.NOT_A_MEMBER)
     assert plan.due(3010.0) == []
-    plan.seen(LARGE, b"one", [HERE], 3010.0)
+    plan.record_announcement(LARGE, b"one", [HERE], 3010.0)
     assert plan.due(3010.0) == []  # a repeated announcement changes nothing
     if news == "boot":
-        plan.seen(LARGE, b"two", [HERE], 3010.0)
+        plan.record_announcement(LARGE, b"two", [HERE], 3010.0)
     elif news == "address":
-        plan.seen(LARGE, b"one", [THERE, HERE], 3010.0)
+        plan.record_announcement(LARGE, b"one", [THERE, HERE], 3010.0)
     else:
         plan.network_changed(3009.0)
     assert plan.due(3010.0) != []
@@ -268,7 +268,7 @@ def test_frequent_announcements_do_not_cause_frequent_attempts() -> None:
     attempts = 0
     for step in range(1000):
         now = step / 100
-        plan.seen(LARGE, b"%d" % step, [HERE], now)
+        plan.record_announcement(LARGE, b"%d" % step, [HERE], now)
         for attempt in plan.due(now):
             attempts += 1
             plan.failed(attempt, now)
@@ -277,7 +277,7 @@ def test_frequent_announcements_do_not_cause_frequent_attempts() -> None:
 
 def test_repeated_early_disconnects_increase_the_backoff() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     now, waits = 0.0, []
     for _ in range(4):
         (attempt,) = plan.due(now)
@@ -296,16 +296,16 @@ def test_repeated_early_disconnects_increase_the_backoff() -> None:
 
 def test_a_duplicate_is_not_a_failure() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     assert [fail(plan, now, CloseCode.DUPLICATE) for now in (0.0, 10.0, 20.0, 30.0)] == [1.0] * 4
 
 
 def test_a_static_peer_is_dialed_until_it_is_a_linked_member() -> None:
     plan = plan_of()
-    plan.static([HERE], 0.0)
+    plan.set_static_peers([HERE], 0.0)
     (attempt,) = plan.due(0.0)
     assert attempt == Attempt(HERE, None, (HERE,))
-    plan.members([LARGE], 0.0)
+    plan.set_members([LARGE], 0.0)
     plan.linked(LARGE, 0.0)
     plan.succeeded(attempt, HERE, LARGE, 0.0)
     assert plan.due(1000.0) == []
@@ -320,14 +320,14 @@ def test_addresses_that_worked_come_first_and_all_kinds_are_tried_within_the_bou
     plan = plan_of(LARGE)
     worked = [Address(f"10.1.0.{n}", 1) for n in range(30)]
     seen = [Address(f"10.2.0.{n}", 1) for n in range(30)]
-    plan.remembered(LARGE, worked, 0.0)
-    plan.seen(LARGE, b"", seen, 0.0)
+    plan.set_stored_addresses(LARGE, worked, 0.0)
+    plan.record_announcement(LARGE, b"", seen, 0.0)
     (attempt,) = plan.due(0.0)
     assert len(attempt.addresses) == ADDRESSES_PER_SITE
     assert attempt.addresses[:8] == tuple(worked[:8])
     assert attempt.addresses[8:] == tuple(seen[:8])
     plan.succeeded(attempt, seen[3], LARGE, 0.0)
-    plan.gone(LARGE)
+    plan.forget_announcement(LARGE)
     (attempt,) = plan.due(10.0)
     assert attempt.addresses[0] == seen[3]
     assert not set(attempt.addresses) & set(seen[4:])
@@ -335,11 +335,11 @@ def test_addresses_that_worked_come_first_and_all_kinds_are_tried_within_the_bou
 
 def test_an_mdns_goodbye_keeps_the_link_and_working_addresses() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE, THERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE, THERE], 0.0)
     (attempt,) = plan.due(0.0)
     plan.linked(LARGE, 0.0)
     plan.succeeded(attempt, HERE, LARGE, 0.0)
-    plan.gone(LARGE)
+    plan.forget_announcement(LARGE)
     assert plan.due(1000.0) == []  # still connected, regardless of announcements
     plan.unlinked(LARGE, 1000.0)
     assert [attempt.addresses for attempt in plan.due(1001.0)] == [(HERE,)]
@@ -348,9 +348,9 @@ def test_an_mdns_goodbye_keeps_the_link_and_working_addresses() -> None:
 def test_concurrent_attempts_are_bounded_and_the_longest_waiting_go_first() -> None:
     plan = DialPlan(OWN, lambda: 1.0)
     sites = [b"\xff" + n.to_bytes(15, "big") for n in range(50)]
-    plan.members(sites, 0.0)
+    plan.set_members(sites, 0.0)
     for order, site in enumerate(reversed(sites)):
-        plan.seen(site, b"", [HERE], float(order))
+        plan.record_announcement(site, b"", [HERE], float(order))
     first = plan.due(100.0)
     assert [attempt.target for attempt in first] == list(reversed(sites))[: POLICY.at_once]
     assert plan.due(100.0) == []
@@ -361,9 +361,9 @@ def test_concurrent_attempts_are_bounded_and_the_longest_waiting_go_first() -> N
 
 def test_a_former_member_is_forgotten() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
-    plan.members([], 1.0)
+    plan.set_members([], 1.0)
     plan.failed(attempt, 2.0)
     assert plan.next_due() is None
 
@@ -375,7 +375,7 @@ def test_a_former_member_is_forgotten() -> None:
 )
 def test_a_disconnected_member_with_an_address_is_always_redialed(steps: list[tuple[str, float]]) -> None:
     plan = plan_of(LARGE, draw=0.7)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     now = 0.0
     for step, wait in steps:
         now += wait
@@ -383,13 +383,13 @@ def test_a_disconnected_member_with_an_address_is_always_redialed(steps: list[tu
             plan.failed(attempt, now, CloseCode.NOT_A_MEMBER if step == "fail" else None)
         match step:
             case "seen":
-                plan.seen(LARGE, str(now).encode(), [THERE], now)
+                plan.record_announcement(LARGE, str(now).encode(), [THERE], now)
             case "link":
                 plan.linked(LARGE, now)
             case "unlink":
                 plan.unlinked(LARGE, now)
             case "gone":
-                plan.gone(LARGE)
+                plan.forget_announcement(LARGE)
             case "net":
                 plan.network_changed(now)
     plan.unlinked(LARGE, now)
@@ -415,17 +415,17 @@ def test_offline_members_do_not_delay_announced_ones(sign: str) -> None:
     away = [bytes([number]) * 16 for number in range(10, 50)]
     plan = plan_of(LARGE, *away, draw=0.0)
     for site in away:
-        plan.remembered(site, [Address(f"10.1.0.{site[0]}", 4747)], 0.0)
+        plan.set_stored_addresses(site, [Address(f"10.1.0.{site[0]}", 4747)], 0.0)
     if sign == "linked":
-        plan.remembered(LARGE, [HERE], 0.0)
+        plan.set_stored_addresses(LARGE, [HERE], 0.0)
         plan.linked(LARGE, 0.0)
     plan.network_changed(0.0)
     assert len(plan.due(1.0)) == POLICY.unannounced_at_once
     assert plan.next_due() is None
     if sign == "announced":
-        plan.seen(LARGE, b"boot", [HERE], 2.0)
+        plan.record_announcement(LARGE, b"boot", [HERE], 2.0)
     elif sign == "named":
-        plan.static([HERE], 2.0)
+        plan.set_static_peers([HERE], 2.0)
     else:
         plan.mark_unresponsive(LARGE, 2.0)
     assert plan.next_due() == 2.0
@@ -437,9 +437,9 @@ def test_scheduling_a_full_mesh_takes_few_steps() -> None:
     """Scheduling runs on every announcement, so quadratic cost would stall the event loop."""
     sites = [bytes([number]) * 16 for number in range(256)]
     plan = DialPlan(sites[128], lambda: 0.5, max_links=64)
-    plan.members(sites, 0.0)
+    plan.set_members(sites, 0.0)
     for number, site in enumerate(sites):
-        plan.seen(site, b"boot", [Address(f"10.0.0.{number}", 4747)], 0.0)
+        plan.record_announcement(site, b"boot", [Address(f"10.0.0.{number}", 4747)], 0.0)
         if number % 5 == 0:
             plan.linked(site, 0.0)
     steps = 0

@@ -18,7 +18,7 @@ POLICY = DialPolicy()
 def plan_of(*members: bytes, **options: int) -> DialPlan:
     """Return a plan that always picks the longest backoff."""
     plan = DialPlan(OWN, lambda: 1.0, POLICY, **options)
-    plan.members(members, 0.0)
+    plan.set_members(members, 0.0)
     return plan
 
 
@@ -30,18 +30,18 @@ def begin(plan: DialPlan, now: float) -> Attempt:
 def test_a_missing_address_is_reported() -> None:
     plan = plan_of(LARGE)
     assert plan.explain(LARGE, 0.0).state is DialState.NO_ADDRESS
-    plan.seen(LARGE, b"", [HERE], 0.0)
-    plan.gone(LARGE)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
+    plan.forget_announcement(LARGE)
     assert plan.explain(LARGE, 0.0).state is DialState.NO_ADDRESS
 
 
 def test_the_larger_site_yields_to_the_smaller_and_says_so() -> None:
     plan = plan_of(SMALL)
-    plan.seen(SMALL, b"", [HERE], 10.0)
+    plan.record_announcement(SMALL, b"", [HERE], 10.0)
     assert plan.explain(SMALL, 10.1) == DialReason(DialState.YIELDING, pytest.approx(0.4), 0, "", (HERE,))
     plan.failed(begin(plan, 10.5), 10.6, why="no answer")
     assert plan.explain(SMALL, 10.6).state is DialState.WAITING
-    plan.again(SMALL, 20.0)
+    plan.redial(SMALL, 20.0)
     assert plan.explain(SMALL, 20.0).state is DialState.YIELDING
     plan.network_changed(20.0)
     assert plan.explain(SMALL, 20.0).state is DialState.WAITING
@@ -49,7 +49,7 @@ def test_the_larger_site_yields_to_the_smaller_and_says_so() -> None:
 
 def test_a_failure_reports_its_count_retry_time_and_error() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     plan.failed(begin(plan, 0.0), 0.0, why="first")
     attempt = begin(plan, 1.0)
     assert plan.explain(LARGE, 1.0).state is DialState.DIALING
@@ -71,9 +71,9 @@ def test_a_link_and_its_close_reason_are_reported() -> None:
 
 def test_a_wrong_identity_is_reported_until_the_right_site_answers() -> None:
     plan = plan_of(LARGE)
-    plan.seen(LARGE, b"", [HERE, THERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE, THERE], 0.0)
     attempt = begin(plan, 0.0)
-    plan.passed_over(attempt, HERE, OTHER)
+    plan.record_wrong_identity(attempt, HERE, OTHER)
     assert plan.explain(LARGE, 0.0).elsewhere == ((HERE, OTHER),)
     plan.succeeded(attempt, THERE, LARGE, 1.0)
     assert plan.explain(LARGE, 1.0).elsewhere == ((HERE, OTHER),)
@@ -101,7 +101,7 @@ def test_targets_over_the_concurrency_limit_are_queued() -> None:
     sites = [b"\xff" + number.to_bytes(15, "big") for number in range(POLICY.at_once + 1)]
     plan = plan_of(*sites)
     for order, site in enumerate(sites):
-        plan.seen(site, b"", [Address(f"10.0.1.{order}", 1)], float(order))
+        plan.record_announcement(site, b"", [Address(f"10.0.1.{order}", 1)], float(order))
     plan.due(100.0)
     assert plan.explain(sites[0], 100.0).state is DialState.DIALING
     assert plan.explain(sites[-1], 100.0).state is DialState.QUEUED
@@ -111,7 +111,7 @@ def test_a_distant_member_reports_the_link_limit() -> None:
     sites = [bytes([2, number]) + bytes(14) for number in range(1, 7)]
     plan = plan_of(*sites, max_links=2)
     for site in sites:
-        plan.remembered(site, [Address(f"10.0.2.{site[1]}", 1)], 0.0)
+        plan.set_stored_addresses(site, [Address(f"10.0.2.{site[1]}", 1)], 0.0)
     for neighbour in sites[1:3]:  # our site is between these two
         plan.linked(neighbour, 0.0)
     assert plan.explain(sites[4], 1.0).state is DialState.NO_PLACE
@@ -121,8 +121,8 @@ def test_a_distant_member_reports_the_link_limit() -> None:
 
 def test_an_address_given_by_the_operator_is_explained_too() -> None:
     plan = plan_of(LARGE)
-    plan.static([HERE], 0.0)
-    plan.remembered(LARGE, [HERE], 0.0)
+    plan.set_static_peers([HERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
     attempt, *_ = plan.due(0.0)
     other = LARGE if isinstance(attempt.target, Address) else HERE
     assert plan.explain(attempt.target, 0.0).state is DialState.DIALING
@@ -136,19 +136,19 @@ def test_an_address_given_by_the_operator_is_explained_too() -> None:
 
 def test_own_address_is_skipped_until_the_network_or_settings_change() -> None:
     plan = plan_of()
-    plan.static([HERE], 0.0)
+    plan.set_static_peers([HERE], 0.0)
     plan.failed(begin(plan, 0.0), 0.0, CloseCode.DUPLICATE, OWN, "that address is this node itself")
     assert (plan.explain(HERE, 9.0).state, plan.due(9.0), plan.next_due()) == (DialState.OWN, [], None)
     plan.network_changed(10.0)
     plan.failed(begin(plan, 20.0), 20.0, CloseCode.DUPLICATE, OWN)
     assert plan.due(30.0) == []
-    plan.static([HERE, THERE], 40.0)
+    plan.set_static_peers([HERE, THERE], 40.0)
     assert {attempt.target for attempt in plan.due(41.0)} == {HERE, THERE}
 
 
 def test_a_twin_is_not_mistaken_for_own_address() -> None:
     plan = plan_of()
-    plan.static([HERE], 0.0)
+    plan.set_static_peers([HERE], 0.0)
     plan.failed(begin(plan, 0.0), 0.0, CloseCode.TWIN, OWN)
     assert plan.explain(HERE, 1.0).state is DialState.WAITING
 
@@ -156,8 +156,8 @@ def test_a_twin_is_not_mistaken_for_own_address() -> None:
 def test_no_other_site_is_dialed_while_the_only_allowed_link_is_up() -> None:
     plan = plan_of(SMALL, LARGE, max_links=1)
     plan.linked(SMALL, 0.0)
-    plan.remembered(LARGE, [HERE], 0.0)
-    plan.static([THERE], 0.0)
+    plan.set_stored_addresses(LARGE, [HERE], 0.0)
+    plan.set_static_peers([THERE], 0.0)
     assert (plan.due(60.0), plan.next_due()) == ([], None)
     assert {plan.explain(name, 60.0).state for name in (LARGE, THERE)} == {DialState.NO_PLACE}
     plan.unlinked(SMALL, 60.0)
@@ -166,7 +166,7 @@ def test_no_other_site_is_dialed_while_the_only_allowed_link_is_up() -> None:
 
 def test_only_the_remote_link_limit_counts_as_a_failure() -> None:
     plan = plan_of(SMALL, LARGE, max_links=1)
-    plan.seen(LARGE, b"", [HERE], 0.0)
+    plan.record_announcement(LARGE, b"", [HERE], 0.0)
     plan.failed(begin(plan, 0.0), 1.0, CloseCode.LIMIT, LARGE, "full", ours=True)
     told = plan.explain(LARGE, 1.0)
     assert (told.state, told.failures, told.error, told.in_s) == (DialState.WAITING, 0, "", POLICY.settled_s)

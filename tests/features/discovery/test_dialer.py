@@ -46,7 +46,7 @@ class Network:
 class Rig:
     def __init__(self, network: Network, stagger_s: float) -> None:
         self.plan = DialPlan(OWN, lambda: 0.0, DialPolicy(base_s=0.01))
-        self.plan.members([PEER], 0.0)
+        self.plan.set_members([PEER], 0.0)
         self.worked: asyncio.Queue[tuple[bytes, Address]] = asyncio.Queue()
         self.failed: asyncio.Queue[tuple[Attempt, str]] = asyncio.Queue()
         self.dialer = Dialer(
@@ -66,7 +66,7 @@ class Rig:
         self.worked.put_nowait((site, address))
 
     def see(self, *addresses: Address) -> None:
-        self.plan.seen(PEER, b"", addresses, self.now())
+        self.plan.record_announcement(PEER, b"", addresses, self.now())
         self.dialer.wake()
 
 

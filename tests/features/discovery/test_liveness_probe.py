@@ -132,7 +132,7 @@ def test_a_responsive_link_is_probed_at_most_once_a_second() -> None:
         link = FakeLink(answers=True)
         asked = Asked(link)
         for _ in range(1000):
-            asked.doubts.ask(SITE)
+            asked.doubts.probe(SITE)
             await asyncio.sleep(0.01)
         assert 9 <= link.pings <= 10 / LINK_PROBE_S + 1
         assert asked.said == []
@@ -145,7 +145,7 @@ def test_silence_and_recovery_are_each_reported_once() -> None:
     async def run() -> None:
         link = FakeLink(answers=False)
         asked = Asked(link)
-        asked.doubts.ask(SITE)
+        asked.doubts.probe(SITE)
         await asyncio.sleep(LINK_ANSWER_S * 3.5)
         link.answers = True
         await asyncio.sleep(LINK_ANSWER_S)
@@ -160,7 +160,7 @@ def test_a_closed_link_is_not_probed(then: str) -> None:
     async def run() -> None:
         link = FakeLink(answers=False)
         asked = Asked(link)
-        asked.doubts.ask(SITE)
+        asked.doubts.probe(SITE)
         await asyncio.sleep(LINK_ANSWER_S / 2)
         link.closed = then == "closed"
         asked.link = cast(Any, {"closed": link, "replaced": FakeLink(answers=True), "gone": None}[then])

@@ -75,7 +75,7 @@ class Rig:
 
     def sight(self, boot: bytes, *addresses: Address) -> None:
         hosts = tuple(address.host for address in addresses)
-        self.finder._seen(DiscoveredSite(PEER.site, b"tag", 4747, hosts, b"", True, boot))
+        self.finder._on_sighting(DiscoveredSite(PEER.site, b"tag", 4747, hosts, b"", True, boot))
 
 
 @asynccontextmanager

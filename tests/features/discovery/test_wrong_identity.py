@@ -24,7 +24,7 @@ async def test_addresses_with_the_wrong_identity_are_skipped(remembered: bool) -
     """The addresses lead to another member, a node of another mesh, a non-member and finally the target."""
     worked: asyncio.Queue[tuple[bytes, Address]] = asyncio.Queue()
     plan = DialPlan(CAROL.site, lambda: 0.0)
-    plan.members([ALICE.site, BOB.site], 0.0)
+    plan.set_members([ALICE.site, BOB.site], 0.0)
     async with (
         station(CAROL) as here,
         station(ALICE) as other,
@@ -46,9 +46,9 @@ async def test_addresses_with_the_wrong_identity_are_skipped(remembered: bool) -
         )
         addresses = [address_of(each) for each in (other, elsewhere, stranger, meant)]
         if remembered:
-            plan.remembered(BOB.site, addresses, -1.0)
+            plan.set_stored_addresses(BOB.site, addresses, -1.0)
         else:
-            plan.seen(BOB.site, b"boot", addresses, -1.0)
+            plan.record_announcement(BOB.site, b"boot", addresses, -1.0)
         running = asyncio.create_task(dialer.run())
         async with asyncio.timeout(PATIENCE_S):
             assert await worked.get() == (BOB.site, address_of(meant))

@@ -8,7 +8,7 @@ from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_o
 from support.separate import invite, separate, synced, write
 
 from meshnode import Node
-from meshnode.features.definitions.exchange import exchange
+from meshnode.features.definitions.service import exchange
 from meshnode.features.replication import network
 from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
 

@@ -62,13 +62,13 @@ async def test_unrelated_writes_do_not_rerun_the_query(node: LocalNode, monkeypa
     runs = []
     run = query._run
     monkeypatch.setattr(query, "_run", lambda tx: runs.append(1) or run(tx))
-    assert (query.look(), query.reads_others) == ([], False)
+    assert (query.poll(), query.reads_local_tables) == ([], False)
     await node.put("s.u", {"id": "x"}, {"n": 1})
-    assert (query.look(), len(runs)) == (None, 1)
+    assert (query.poll(), len(runs)) == (None, 1)
     await node.put("t", {"id": "x"}, {"n": 2})
-    assert (query.look(), len(runs)) == (None, 2)  # rerun, with the same result
+    assert (query.poll(), len(runs)) == (None, 2)  # rerun, with the same result
     await node.put("t", {"id": "x"}, {"n": 1})
-    assert (query.look(), len(runs)) == ([{"id": "x"}], 3)
+    assert (query.poll(), len(runs)) == ([{"id": "x"}], 3)
     query.close()
 
 

@@ -60,13 +60,13 @@ class Crowd:
     def enter(self, site: bytes) -> None:
         """Start a node."""
         plan = DialPlan(site, self.random.random, max_links=self.most)
-        plan.members(self.members, self.now)
+        plan.set_members(self.members, self.now)
         others = [other for other in self.members if other != site]
         if self.named:
             for other in others:
-                plan.seen(other, b"boot", [address(other)], self.now)
+                plan.record_announcement(other, b"boot", [address(other)], self.now)
         else:
-            plan.static(map(address, others), self.now)
+            plan.set_static_peers(map(address, others), self.now)
         self.links[site], self.plans[site] = set(), plan
 
     def leave(self, site: bytes) -> None:
@@ -180,9 +180,9 @@ def test_every_member_is_dialed_if_the_link_limit_allows(most: int) -> None:
 
 def test_a_full_node_does_not_busy_loop() -> None:
     plan = DialPlan(D, lambda: 0.0, max_links=2)
-    plan.members(SITES, 0.0)
+    plan.set_members(SITES, 0.0)
     for site in SITES:
-        plan.seen(site, b"boot", [address(site)], 0.0)
+        plan.record_announcement(site, b"boot", [address(site)], 0.0)
     attempts = plan.due(1.0)
     assert {attempt.target for attempt in attempts} == {C, E}
     for attempt, site in zip(attempts, (C, E), strict=True):

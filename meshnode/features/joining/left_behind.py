@@ -1,23 +1,32 @@
-"""Find the rows whose large values or attachments a merge would leave in the old mesh (profile §10.5, §24)."""
+"""Find what a merge would leave in the old mesh (profile §10.5).
+
+These are rows whose large values or attachments have not arrived (§24), and *foreign* rows, whose key names another
+device as the only one that may sign them (§5.11).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
+from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
+from meshnode.features.retention.erasure import remove_row
 from meshnode.model.blobs import blob_of, reference_in
 from meshnode.model.conflict import Status
 from meshnode.model.event import Cell
 from meshnode.model.formatting import pluralize
+from meshnode.model.origin_keys import may_sign
 from meshnode.store.blobs import content
-from meshnode.store.log import event_log
+from meshnode.store.log import changes, event_log
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import whole_rows
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.renames import with_current_names
 from meshnode.store.tables.value_lookup import lookup_side
 
@@ -27,7 +36,7 @@ _REFERRING: Final = (
 )
 
 
-def check_none(context: Context, tx: Tx) -> None:
+def check_content_present(context: Context, tx: Tx) -> None:
     """Raise UsageError if a row waits, or needs content that this device lacks. Replaced values do not count."""
     rows = set(tx.execute(_WAITING))
     rows.update(row for row in tx.execute(_REFERRING).fetchall() if _lacks_content(context, tx, *row))
@@ -64,3 +73,31 @@ def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Itera
         for side in (conflict.ours, conflict.theirs):
             value = lookup_side(tx, context.sites, side, conflict.column).value
             yield from value.values() if isinstance(value, dict) else [value]
+
+
+def check_no_foreign_rows(context: Context, tx: Tx) -> None:
+    """Raise UsageError if a merge would leave rows behind."""
+    for entry, _, _, _ in _foreign_rows(context, tx):
+        raise UsageError(
+            f"table {entry.text!r} has rows that only their origin can bring into another mesh, so they would remain "
+            "only in this device's backup. To confirm, pass --leave-members (`leave_members=True`)"
+        )
+
+
+def remove_foreign_rows(context: Context, tx: Tx) -> None:
+    """Remove the other origins' rows, and tell subscribers."""
+    for entry, table, key_bytes, key in _foreign_rows(context, tx):
+        if remove_row(context, tx, entry, table, key_bytes, key):
+            gone = changes.RowEffect(changes.PURGED, key_bytes, {}, [], context.site, *context.clock, gone=True)
+            changes.append(tx, [changes.row(context.counters.allocate_change(), table.no, gone)])
+
+
+def _foreign_rows(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, ReplicatedTable, bytes, Any]]:
+    """Yield the rows whose origin key names another device, which this one cannot sign in the new mesh."""
+    for entry in context.tables.known(tx):
+        table = context.destination(tx, entry)
+        if table is not None and table.has_origin:
+            for (key_bytes,) in tx.execute("SELECT key FROM meshnode_rows WHERE table_no = ?", (table.no,)).fetchall():
+                key: Any = cbor.decode_untrusted(key_bytes)
+                if table.resolves(key) and not may_sign(context.site, key):
+                    yield entry, table, key_bytes, key
