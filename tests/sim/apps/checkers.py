@@ -196,13 +196,18 @@ async def references_hold(state: State) -> Findings:
 def _merged_with(state: State, name: str | None) -> set[str | None]:
     """Return the names of a row and of those that a `merge` rule is reported to have made one with it."""
     rules, found = state.mesh.schema.profile.rules, {name}
-    pairs = [
-        {
-            side.value.get("id" if state.mesh.schema.has_text_key(each.table) else "tag")
-            for side in (each.ours, each.theirs)
-        }
+    pairs, merged = [], set()
+    for each in state.every_conflict():
+        if each.kind == "duplicate" and each.table in rules and rules[each.table].on_clash == "merge":
+            ours, theirs = each.ours.value, each.theirs.value
+            column = "id" if state.mesh.schema.has_text_key(each.table) else "tag"
+            pairs.append({ours.get(column), theirs.get(column)})
+            merged.add((each.table, theirs["id"] if ours["id"] == each.key["id"] else ours["id"]))  # the shown row
+    # Once the shown row has taken the other's tag, only a conflict about that cell has its own.
+    pairs += [
+        {each.ours.value, each.theirs.value}
         for each in state.every_conflict()
-        if each.kind == "duplicate" and each.table in rules and rules[each.table].on_clash == "merge"
+        if each.column == "tag" and (each.table, each.key.get("id")) in merged
     ]
     for _ in pairs:
         found.update(*(pair for pair in pairs if pair & found))
