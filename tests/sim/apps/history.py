@@ -67,6 +67,7 @@ class History:
         self.broken_rules: set[str] = set()  # the tables in which a user has put two rows side by side
         self._schema = schema
         self._issued: dict[Any, int] = {}
+        self._edited_tags: dict[tuple[Cell, Any], str] = {}  # the tag of the row in which a user set a cell to a value
         self._unwatched: dict[tuple[str, Write], Cell] = {}  # the values that a device's released file has shown
 
     def next_number(self) -> int:
@@ -118,16 +119,28 @@ class History:
         for value, cell in _cells(after):
             if value in self._issued and value not in self.writes:
                 self.writes[value] = Write(self._issued[value], device, cell, self.step)
-        self.written_links |= set(self.links(after)) - set(self.links(before))
+        for old, new in ((before, after), (self._with_coming_tags(before), self._with_coming_tags(after))):
+            self.written_links |= set(self.links(new)) - set(self.links(old))
         rules = self._schema.profile.rules
         self.broken_rules |= {
             name for name in rules if rules[name].repeats(after[name]) - rules[name].repeats(before[name])
         }
         for table in self._schema.tables:
-            tags = {row["id"]: row["tag"] for row in before[table]}
+            earlier = {row["id"]: row for row in before[table]}
             for row in after[table]:
-                if tags.get(row["id"], row["tag"]) != row["tag"]:
-                    self.ambiguous_tags |= {row["tag"], tags[row["id"]]}
+                was = earlier.get(row["id"], row)
+                if was["tag"] != row["tag"]:
+                    self.ambiguous_tags |= {row["tag"], was["tag"]}
+                elif row["tag"] is not None:
+                    self._edited_tags |= dict.fromkeys(_filled(table, row) - _filled(table, was), row["tag"])
+
+    def _with_coming_tags(self, rows: Rows) -> Rows:
+        """Add the tags of rows that show only an edit, because it has arrived before their insert."""
+
+        def tag(table: str, row: Mapping[str, Any]) -> str | None:
+            return row["tag"] or min(filter(None, map(self._edited_tags.get, _filled(table, row))), default=None)
+
+        return {table: [{**row, "tag": tag(table, row)} for row in rows[table]] for table in rows}
 
     def replace(self, device: str, writes: Iterable[Write]) -> None:
         for write in writes:
@@ -153,6 +166,10 @@ def _cells(rows: Rows) -> Iterator[tuple[Any, Cell]]:
             for column in TRACKED:
                 if row.get(column) is not None:
                     yield identity(row[column]), Cell(table, key_of(row), column)
+
+
+def _filled(table: str, row: Mapping[str, Any]) -> set[tuple[Cell, Any]]:
+    return {(Cell(table, key_of(row), column), value) for column, value in row.items() if value is not None}
 
 
 def key_of(row: Mapping[str, Any]) -> tuple[Any, ...]:
