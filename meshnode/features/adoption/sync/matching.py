@@ -41,7 +41,7 @@ from meshnode.features.adoption.file.id_blocks import LAST_ID
 from meshnode.features.adoption.file.key_notes import Key
 from meshnode.features.adoption.file.tables import Rule, Unique, Values, differing, same_value
 from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, store_rows
+from meshnode.features.adoption.sync import base_rows, key_changes, limits, references, reused_ids, store_rows
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.capture import insert_token, is_trackable, mesh_key, new_base
@@ -387,6 +387,8 @@ class Matcher:
             match = None
         else:
             match = self._likely_match(workspace, own, unmatched, inserted_ms)
+            if match and note and self._keep_apart(workspace, own, match, note):
+                return {id_column: row_id, token_column: new_token}  # a checkout handles the clash
         return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
 
     def _load_unmatched(self, workspace: Workspace, key: Values) -> StoreRow | None:
@@ -424,6 +426,13 @@ class Matcher:
         candidates = [key for key in candidates if not self._has_moved_onto(workspace, own, key)]
         same_insert_time = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
         return self._most_alike(workspace, own, same_insert_time or candidates) if candidates else None
+
+    def _keep_apart(self, workspace: Workspace, own: Values, key: Values, note: Note) -> bool:
+        """Return whether an inserted row only shares its id with the store's. If so, give that one a conflict."""
+        table = self._table
+        if self._state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note):
+            return False
+        return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
 
     def _new_token(self, workspace: Workspace, key: Values, hashed: int, inserted_ms: int | None) -> int:
         """Return a token from the time of a row's insert, or else `hashed`, which equal rows get on every device."""
@@ -475,7 +484,9 @@ class Matcher:
         if candidates and self._synced_without_token(workspace):
             inserted_ms = workspace.now_ms  # a new row, and the younger one in the clash
         elif candidates:
-            return self._most_alike(workspace, own, candidates)
+            match = self._most_alike(workspace, own, candidates)
+            if not (table.app.renumbers_key and note and self._keep_apart(workspace, own, match, note)):
+                return match
         hashed = _content_token({**own, **{each.cell: parent for each, parent in parents.items()}})
         matched = self._by_unique_value(workspace, own) if is_merge else None
         return matched or {**key, token: self._new_token(workspace, key, hashed, inserted_ms)}

@@ -13,6 +13,8 @@ from typing import Final
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file_conflicts import VALUE, Detail, Version
 from meshnode.features.adoption.sync import store_rows
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank
@@ -25,7 +27,6 @@ _TEXT: Final = "shown again: it was missing, and may have been deleted while cha
 
 def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> None:
     """Add a conflict for each of a checkout's new rows that the file may have had before the gap."""
-    delete = Version.local(workspace.context.site, gap.noticed_ms, None)
     for table_no, keys in by_table(row for row in inserted if row not in gap.hidden).items():
         table = workspace.tables[table_no]
         if table.app.name not in gap.tables:
@@ -33,9 +34,15 @@ def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> 
         for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
             row = table_no, key
             if _predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
-                cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
-                detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT)
-                file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, delete.rank)
+                add_conflict(workspace, table, stored, gap.noticed_ms)
+
+
+def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, deleted_ms: int) -> None:
+    """Offer the user a delete that the file may have made."""
+    delete = Version.local(workspace.context.site, deleted_ms, None)
+    cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
+    detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT)
+    file_conflicts.add(workspace.tx, (table.no, table.encode_key(stored.values)), detail, workspace.now_ms, delete.rank)
 
 
 def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:

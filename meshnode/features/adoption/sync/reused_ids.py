@@ -1,0 +1,47 @@
+"""Tell a new row from a rewritten one when a file has lost its *base*, the record of the rows that it held.
+
+A trigger's *note* says that the application inserted row 7, and the store has an older row 7. The insert may have
+rewritten that row, as REPLACE does. But the file may also have deleted or never shown it, and references to it must
+then not lead to the new row. So if the values are unrelated both rows stay, and a conflict offers to delete the older.
+"""
+
+from __future__ import annotations
+
+from meshnode.features.adoption.file.app_file import Note
+from meshnode.features.adoption.file.tables import Values
+from meshnode.features.adoption.sync import key_changes, missed_deletes, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.likeness import Likeness, may_identify
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.log import event_log
+from meshnode.store.tables import token_keys
+
+
+def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note) -> bool:
+    """Return whether a note shows an insert that may have found the id of the store's row `key` free."""
+    born_ms = token_keys.born_ms(key[table.key_names[-1]])
+    if note.inserted_ms is None or note.inserted_ms == born_ms:
+        return False
+    if note.deleted_ms is not None and note.deleted_ms <= note.inserted_ms:
+        return True
+    events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
+    if events and events[-1].columns is None:
+        return True
+    # The file had the row if it predates adoption, or if this device wrote it before the insert.
+    was_written = note.first_ms != note.inserted_ms or any(each.site == workspace.context.site for each in events)
+    return born_ms > 0 and not was_written
+
+
+def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserted: Values, note: Note) -> bool:
+    """Return whether the values show an inserted row to be unrelated to `key`, and if so record the conflict."""
+    stored = store_rows.load(workspace.tx, table, table.encode_key(key))
+    stored = key_changes.heir(workspace, table, stored) or stored
+    if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
+        return False
+    likeness = Likeness(workspace.tx, table, [(table.encode_key(stored.values), BaseRow(stored.values))])
+    if likeness.is_same_row(stored.values, inserted):
+        return False
+    if stored.whole:
+        missed_deletes.add_conflict(workspace, table, stored, note.written_ms)
+    return True

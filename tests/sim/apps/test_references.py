@@ -1,0 +1,95 @@
+"""Short histories in which a reference could end up at another row than its writer meant."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.profiles import Profile, Rule
+from sim.apps.scenarios import SCHEMA, act, play
+from sim.apps.schema import Schema, Table
+
+pytestmark = pytest.mark.slow
+
+TABLES = [Table("rowid", ("t0", "t1"))] * 2
+DENSE = Schema(TABLES, [], profile=Profile(dense=("t0", "t1")))
+MERGING = Schema(TABLES, [], profile=Profile({"t0": Rule(("u",), "merge")}))
+
+
+def tags(mesh, table="t0"):
+    return [row["tag"] for row in mesh.rows(mesh.members[0])[table]]
+
+
+def test_references_follow_a_merged_row_that_takes_the_other_tag():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES (1, 'v1', 'x')")
+        await mesh.execute(a, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
+        await b.stop()
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, u) VALUES (2, 'v3', 'x')")
+        await act(mesh, a, "sync")
+        assert tags(mesh) == ["v3"]
+
+    assert play(script, schema=MERGING).findings == []
+
+
+def test_a_reference_to_a_row_whose_edit_arrived_before_its_insert():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await asyncio.sleep(2)  # b learns that the others are connected, and delays its offers
+        mesh.cuts.add(frozenset((a, c)))
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE t0 SET w = 2")
+        await asyncio.sleep(1)
+        assert [(row["tag"], row["w"]) for row in mesh.rows(c)["t0"]] == [(None, 2)]
+        await mesh.execute(c, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
+
+    assert play(script, devices=3).findings == []
+
+
+@pytest.mark.parametrize("schema", [SCHEMA, DENSE], ids=["blocks", "dense"])
+def test_an_insert_without_a_base_leaves_an_unseen_row_with_its_id_alone(schema):
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await b.flush()
+        bundle = mesh.folder / "bundle"
+        async for _ in b.node.export_events(bundle):
+            pass
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (2, 'v2')", "INSERT INTO t1 (tag, r0) VALUES ('v3', 2)")
+        await asyncio.sleep(1)
+        async for _ in a.node.import_events(bundle):  # a checkout that is later than row 2, and lacks it
+            pass
+        await a.flush()
+        await act(mesh, a, "rebuild")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (2, 'v4')", "INSERT INTO t1 (tag, r0) VALUES ('v5', 2)")
+        await act(mesh, a, "sync")
+        assert tags(mesh) == ["v1", "v2", "v4"]
+
+    assert play(script, schema=schema).findings == []
+
+
+DELETE = "DELETE FROM t1 WHERE id = 2"
+REWRITES = {
+    "id reused": ([DELETE, "INSERT INTO t1 (id, tag) VALUES (2, 'v5')"], ["v1", "v2", "v5"]),
+    "saved again": ([DELETE, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v' || 2, 'v5')"], ["v1", "v2"]),
+    "replaced in part": (["REPLACE INTO t1 (id, tag, a) VALUES (2, 'v' || 2, 'v5')"], ["v1", "v2"]),
+    "replaced entirely": (["REPLACE INTO t1 (id, tag) VALUES (2, 'v5')"], ["v1", "v2", "v5"]),
+}
+
+
+@pytest.mark.parametrize(("statements", "expected"), REWRITES.values(), ids=REWRITES)
+def test_an_insert_without_a_base_continues_only_a_row_that_it_resembles(statements, expected):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, a) VALUES (1, 'v1', NULL), (2, 'v2', 'v3')")
+        await act(mesh, a, "sync", "cut", "rebuild")
+        await mesh.execute(b, "INSERT INTO t0 (tag, r1) VALUES ('v4', 2)")
+        for statement in statements:
+            await mesh.execute(a, statement)
+        await act(mesh, a, "sync")
+        assert sorted(tags(mesh, "t1")) == expected
+
+    assert play(script, schema=DENSE).findings == []
