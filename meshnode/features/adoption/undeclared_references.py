@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.features.adoption import file_conflicts, questions
-from meshnode.features.adoption.file.tables import differing
+from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.undeclared import Suspects, ValueSets
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.session import Session
@@ -52,18 +52,18 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
     if plan.edits and (active := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}
         for row in (each for each in active if each[0] in workspace.tables and each not in plan.provisional):
-            if key_of(row[1]).get(workspace.tables[row[0]].key_names[0]) in written:
+            if not written.isdisjoint(_referable_key(workspace.tables[row[0]].app, key_of(row[1]))):
                 rows.add(row)
     keys: dict[str, set[Any]] = defaultdict(set)
     for row in rows:
         table, base = workspace.tables[row[0]].app, base_rows.get(workspace.tx, row)
         # An incomplete row was deleted by an application, which has dealt with its references.
         if len(table.key) == 1 and base is not None and base.hidden not in (Hidden.NO, Hidden.INCOMPLETE):
-            keys[table.name].update(table.key_in_file(table.key_of(base.view)))
+            keys[table.name].update(_referable_key(table, base.view))
     for table_no, encoded in plan.moved:
         table, old_key = workspace.tables[table_no].app, key_of(encoded)
         if len(table.key) == 1:
-            keys[table.name].update(table.key_of(old_key))
+            keys[table.name].update(_referable_key(table, old_key))
     return dict(keys)
 
 
@@ -81,10 +81,15 @@ def take_answers_of_members(workspace: Workspace, file: AdoptedFile) -> None:
         adopted_files.save(workspace.tx, file.path, options, file.state)
 
 
+def _referable_key(table: AppTable, row: Values) -> tuple[Any, ...]:
+    """Return a row's key as the file has it, or () if it has several columns, so that no single one can hold it."""
+    return table.key_in_file([row.get(table.key_names[0])]) if len(table.key) == 1 else ()
+
+
 def _incoming(edits: Iterable[Edit]) -> dict[str, set[Any]]:
-    """Return the values that edits write outside foreign keys, by `table.column`."""
+    """Return the values that edits write to the file outside foreign keys, by `table.column`."""
     values = defaultdict(set)
-    for edit in edits:
+    for edit in map(Edit.in_file, edits):
         table, after = edit.table, edit.after or {}
         for name in differing(after, edit.before or {}, table.names) if after else ():
             if not any(name in each.columns for each in table.references):

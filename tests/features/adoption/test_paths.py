@@ -188,3 +188,31 @@ async def test_only_the_command_advises_its_flag_for_a_root_without_a_folder(tmp
     await meshnode("init", home=home)
     result = await meshnode("adopt", str(path), "--profile", str(profile), "--dry-run", "--output", "json", home=home)
     assert ["--root music=DIR" in each for each in (result.out, result.err)] == [False, True]
+
+
+COVERS = """
+    CREATE TABLE song (path PRIMARY KEY, stars UNIQUE);
+    CREATE TABLE cover (path PRIMARY KEY REFERENCES song ON UPDATE CASCADE);
+    CREATE TABLE pick (name PRIMARY KEY, cover_id, song_id)
+"""
+
+
+def test_a_moved_path_pauses_the_file_if_an_undeclared_reference_holds_it(tmp_path):
+    a, b = library(tmp_path, COVERS, "/music", "/music")
+    a.do("INSERT INTO song VALUES ('/music/old', 1)")
+    sync(a, b)
+    a.do("UPDATE song SET path = '/music/new'")
+    b.do("INSERT INTO cover VALUES ('/music/old'); INSERT INTO pick VALUES ('best', '/music/old', NULL)")
+    sync(a, b, strict=False)
+    assert "--reference pick.cover_id=cover" in b.settle(strict=False)
+    assert b.query("SELECT path FROM cover") == [("/music/old",)]
+
+
+def test_a_hidden_path_pauses_the_file_when_an_undeclared_reference_to_it_arrives(tmp_path):
+    a, b = library(tmp_path, COVERS, "/music", "/music")
+    a.do("INSERT INTO song VALUES ('/music/shown', 1)")
+    b.do("INSERT INTO song VALUES ('/music/hidden', 1)")
+    assert agreed([a, b], "SELECT path FROM song") == [("/music/shown",)]
+    b.do("INSERT INTO pick VALUES ('best', NULL, '/music/hidden')")
+    sync(a, b, strict=False)
+    assert "--reference pick.song_id=song" in a.settle(strict=False)
