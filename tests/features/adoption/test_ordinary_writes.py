@@ -3,6 +3,8 @@
 import pytest
 from support.working_copies import adopted, agreed, sync
 
+from meshnode.features.adoption.sync import id_clashes
+
 
 def kinds(*members):
     return sorted(each.detail.kind for device in members for each in device.conflicts())
@@ -185,6 +187,18 @@ def test_an_id_is_changed_once_a_later_row_shows_that_it_was_counted(writer, tmp
     members[writer].do("INSERT INTO t VALUES (2, 'next')")
     assert agreed(members, "SELECT v FROM t ORDER BY id") == [("a",), ("next",), ("b",)]
     assert kinds(*members) == []
+
+
+def test_a_write_does_not_read_the_keys_of_unrelated_id_clashes(tmp_path, monkeypatch):
+    members = a, b = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+    a.do("INSERT INTO t VALUES (10, 'a')")
+    b.do("INSERT INTO t VALUES (10, 'b')")
+    sync(*members)
+    decoded, key_of = [], id_clashes.key_of
+    monkeypatch.setattr(id_clashes, "key_of", lambda key: decoded.append(key) or key_of(key))
+    a.do("INSERT INTO t VALUES (20, 'far')")
+    sync(*members)
+    assert {key_of(key)["id"] for key in decoded} == {20}
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,11 @@ from typing import Final
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.id_blocks import LAST_ID, IdBlocks, slot_of
 from meshnode.features.adoption.sync import base_rows, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.likeness import Likeness
 from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.store.tables import adopted_files, token_keys
 from meshnode.store.tables.pending_rows import RowId, by_table
@@ -60,15 +60,15 @@ def hidden_neighbors(workspace: Workspace, rows: Iterable[RowId]) -> list[RowId]
 
     A lone id may be a product code, and is not renumbered. The arrival of row 8 shows that 7 is only a counter.
     """
-    found = []
+    tx, found = workspace.tx, []
     for table_no, keys in by_table(rows).items():
         table = workspace.tables[table_no]
-        if table.has_blocks and (hidden := file_conflicts.undecided_keys(workspace.tx, table_no)):
-            column = table.key_names[0]
-            ids = (key_of(key).get(column) for key in keys)
-            nearby = {row_id + step for row_id in ids if isinstance(row_id, int) for step in (-1, 1)}
-            bases = base_rows.load(workspace.tx, table_no, [key for key in hidden if key_of(key).get(column) in nearby])
-            found += [(table_no, key) for key, base in bases.items() if base.hidden is Hidden.SAME_ID]
+        if table.has_blocks and file_conflicts.any_active(tx):
+            ids = (key_of(key).get(table.key_names[0]) for key in keys)
+            nearby = sorted({each for row_id in ids if isinstance(row_id, int) for each in _neighbors(row_id)})
+            claims = [claim for each in nearby if (claim := table.app.uniques[0].claim([each]))]
+            rivals = list(base_rows.linked_to_any(tx, table_no, claims, Role.RIVAL, Role.RIVAL))
+            found += [row for row in rivals if _has_undecided_clash(workspace, row)]
     return found
 
 
@@ -95,14 +95,22 @@ def has_just_taken_id(workspace: Workspace, table: BoundTable, base: BaseRow) ->
     return False
 
 
+def _neighbors(row_id: int) -> list[int]:
+    return [each for each in (row_id - 1, row_id + 1) if -LAST_ID <= each <= LAST_ID]
+
+
+def _has_undecided_clash(workspace: Workspace, row: RowId) -> bool:
+    active = (each for each in file_conflicts.of_row(workspace.tx, row) if each.active)
+    return any(each.detail.kind == Hidden.SAME_ID and each.status is not Status.RESOLVED for each in active)
+
+
 def _was_inserted_here(workspace: Workspace, row: RowId) -> bool:
     return store_rows.author(workspace.tx, row) == workspace.context.site
 
 
 def _is_sequential(workspace: Workspace, table: BoundTable, row_id: int) -> bool:
     """Return whether an id is one of a sequence. One that stands alone may mean something, like a product code."""
-    neighbors = (each for each in (row_id - 1, row_id + 1) if -LAST_ID <= each <= LAST_ID)
-    return any(token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], each) for each in neighbors)
+    return any(token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], each) for each in _neighbors(row_id))
 
 
 def _shares_id(workspace: Workspace, table: BoundTable, base: BaseRow) -> bool:
