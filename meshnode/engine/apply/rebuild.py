@@ -21,6 +21,7 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.blobs import blob_of, reference_in
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
+from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.store.blobs import references
@@ -243,8 +244,8 @@ def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: Repl
     known = ((name, rank) for name, rank in each.before.columns.items() if name in destination.columns)
     moved = any(_lowered(rank, after.columns.get(name)) for name, rank in known)
     if moved or _lowered(each.before.upsert, after.upsert) or _lowered(each.before.tombstone, after.tombstone):
-        horizon = tuple(entry.horizon)
-        sample = f"row {str(each.key)[:100]} was rebuilt and may lack values from before the horizon {horizon}"
+        key, horizon = key_text(cbor.decode_untrusted(each.key_bytes)), clock_text(entry.horizon)
+        sample = f"row {key} was rebuilt and may lack values from before the horizon {horizon}"
         context.record_notice(tx, "partial", None, sample, table=entry.text)
         each.partial = True
 

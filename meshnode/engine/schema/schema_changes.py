@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from meshnode.codec import cbor
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.rebuild import BYTES_PER_STEP, POSITIONS_PER_STEP, Rebuild, frozen_state, key_values
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
@@ -160,7 +161,8 @@ def _step_rows(
         after = _kept(context, entry, destination, state, progress.names, lost=lost)
         partial = lost and after != state and entry.horizon > ZERO
         if partial:
-            sample = f"row {key_text(key)} was restored without values before the horizon {clock_text(entry.horizon)}"
+            named = key_text(cbor.decode_untrusted(key_bytes))
+            sample = f"row {named} was restored without values before the horizon {clock_text(entry.horizon)}"
             context.record_notice(tx, "partial", None, sample, table=entry.text)
         if reason is None or after != state:  # withheld rows were retried when the change was detected
             updates.append(RowUpdate(key_bytes, key, state, reason, after, partial=partial))

@@ -78,7 +78,8 @@ def test_cells_below_the_horizon_are_kept_and_their_events_ignored(tmp_path: Pat
     bench.sql("DELETE FROM meshnode_log WHERE position = 3")  # purged; the previous value is below the horizon
     assert rebuild(bench) == 1
     assert bench.get({"id": 1}) == {"a": "old"}
-    assert "row (1,)" in bench.notices()["partial"].sample
+    assert "row id=1 was rebuilt" in bench.notices()["partial"].sample
+    assert "horizon (" not in bench.notices()["partial"].sample
     bench.sql("DELETE FROM meshnode_rows")  # no frozen state remains, and events below the horizon are ignored
     rebuild(bench)
     assert bench.rows() == {}

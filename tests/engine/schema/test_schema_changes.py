@@ -235,7 +235,7 @@ def test_values_below_the_horizon_are_not_restored(notice: Notice, tmp_path: Pat
     assert bench.get({"id": 2}) == {"b": "late"}
     assert bench.get({"id": 3}) is None  # lost with the table, because rebuilds ignore events below the horizon
     assert bench.get({"id": 13}) == {"a": 13, "b": 13}
-    assert "row (" in bench.notices()["partial"].sample
+    assert "row id=" in bench.notices()["partial"].sample
 
 
 def test_another_schema_change_leaves_rows_and_changes_alone(tmp_path: Path) -> None:
