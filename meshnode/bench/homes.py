@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshnode.bench.workload import add_table
 from meshnode.errors import CloseCode, StoreError
-from meshnode.features.pairing.pairing_jobs import PairingJobs
+from meshnode.features.pairing.invite_listener import PairingJobs
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
 from meshnode.model.iroh_address import IrohAddress, iroh_id

@@ -18,9 +18,8 @@ from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import MeshError, ProtocolError, TransportError
 from meshnode.features.blobs.fetcher import BlobFetcher
 from meshnode.features.blobs.outgoing import Outgoing, unconfirmed
-from meshnode.features.blobs.pacing import Pacer
 from meshnode.features.blobs.server import BlobServer
-from meshnode.features.blobs.streams import Requester
+from meshnode.features.blobs.streams import Pacer, Requester
 from meshnode.features.blobs.wanted import only_for_conflicts, wanted_blobs
 from meshnode.limits import BLOBS_PER_QUESTION
 from meshnode.model.blobs import Blob

@@ -10,7 +10,7 @@ from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import ProtocolError, TransportError
 from meshnode.features.blobs import outgoing, parts, streams
 from meshnode.features.blobs.damage import discard_damaged
-from meshnode.features.blobs.pacing import Pacer
+from meshnode.features.blobs.streams import Pacer
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link

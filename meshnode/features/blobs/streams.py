@@ -1,22 +1,26 @@
-"""Length-prefixed messages on a side stream, and the requesting end of a blob stream (profile §24.3)."""
+"""Length-prefixed messages on a side stream, their pacing, and the requesting end of a blob stream (profile §24.3)."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from meshnode.codec.framing import PREFIX_BYTES
 from meshnode.errors import CloseCode, ProtocolError, TransportError
-from meshnode.features.blobs.pacing import Pacer
 from meshnode.limits import BLOB_SILENCE_S, KIB
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
+from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.blob_frames import Ask, Get, Holding
 
 _PIECE_BYTES: Final = 32 * KIB  # a pause begins between two pieces
 _KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS | Holding.PEERS_LACK | Holding.ALL_LACK
+
+LONGEST_PAUSE_S: Final = 0.04  # beyond this, the rows wait for something other than the transfer
+RUN_PER_PAUSE: Final = 3  # the transfer runs this many times as long as it paused, so that rows cannot starve it
 
 
 async def send(stream: SideStream, data: bytes, pacer: Pacer | None = None) -> None:
@@ -91,3 +95,31 @@ class Requester:
         stream, self._stream = self._stream, None
         if stream is not None and not self._link.closed:
             stream.abort()
+
+
+class Pacer:
+    """Pauses a connection's blob transfers while this node's rows travel to the same peer.
+
+    A transfer keeps the event loops of both nodes busy, and a writer thread waits for the GIL after every statement, so
+    sharing the connection fairly does not keep a row's latency low. `changed` signals that `rows_delivered` may have
+    become true.
+    """
+
+    def __init__(self, changed: ChangeNotifier, rows_delivered: Callable[[], bool]) -> None:
+        self._changed = changed
+        self._rows_delivered = rows_delivered
+        self._runs_until = 0.0  # a time of the event loop
+
+    async def pause_for_rows(self) -> None:
+        """Wait until the peer has acknowledged the rows, unless it is the transfer's turn."""
+        now = asyncio.get_running_loop().time
+        if self._rows_delivered():
+            return
+        begun = now()
+        if begun < self._runs_until:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LONGEST_PAUSE_S):
+                await self._changed.until(self._rows_delivered)
+        turn_s = min(now() - begun, LONGEST_PAUSE_S) * RUN_PER_PAUSE
+        self._runs_until = max(self._runs_until, now() + turn_s)  # sending and receiving may both have paused

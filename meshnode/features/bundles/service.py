@@ -17,8 +17,7 @@ from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import NotFoundError, ProtocolError, UsageError
 from meshnode.features.bundles import content, exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
-from meshnode.features.bundles.content_import import ContentImport
-from meshnode.features.bundles.importer import BundleImporter, Read
+from meshnode.features.bundles.importer import BundleImporter, ContentImport, Read
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.database_file import open_input
 from meshnode.home.output_file import check_output_path

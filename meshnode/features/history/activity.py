@@ -9,7 +9,7 @@ from typing import Final
 
 from meshnode.api.views.history import ROWS_COUNTED, ActivityPage, ChangedRow, TransactionView
 from meshnode.features.history import transactions
-from meshnode.features.history.file_problems import file_warnings
+from meshnode.features.history.completeness import file_warnings
 from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.table_history import TableHistory, usable_tables
 from meshnode.features.history.transactions import LoggedTransaction

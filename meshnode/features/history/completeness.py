@@ -2,12 +2,15 @@
 
 A `Gap` says that events dated up to its `until_ms` may be missing, for example after compaction. Rows replayed from the
 remaining events are still right from its `exact_from_ms` on.
+
+An adopted file that is not current matters too: the log may lack its writes, and a revert cannot reach it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
+from pathlib import PurePath
 from typing import Final
 
 from meshnode.model.event import Event
@@ -23,6 +26,8 @@ from meshnode.store.log.history_gaps import Gap
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile, Wait
 
 _NOT_SYNCED: Final = "not synced"
 _CAUSES: Final = {
@@ -144,3 +149,26 @@ def _first_event_ms(tx: Tx, table_no: int | None) -> list[int]:
         (chunk << CHUNK_BITS, chunk + 1 << CHUNK_BITS, table_no),
     ).fetchone()
     return [first_ms] if type(first_ms) is int else []
+
+
+def file_warnings(tx: Tx, table_nos: Collection[int]) -> list[str]:
+    """Say why each file with one of these tables is not current."""
+    return [
+        f"{PurePath(each.path).name} is not current: {each.state.problem}"
+        for each in _files_with_problems(tx, table_nos)
+    ]
+
+
+def awaits_close(tx: Tx, table_no: int) -> bool:
+    """Return whether a table's file cannot be read until its application has closed it."""
+    return any(each.state.wait is Wait.CLOSE for each in _files_with_problems(tx, [table_no]))
+
+
+def tables_of(tx: Tx, file: AdoptedFile) -> set[int]:
+    """Return the numbers of the tables that a file shows."""
+    return {no for (no,) in tx.execute("SELECT table_no FROM meshnode_file_tables WHERE file_no = ?", (file.no,))}
+
+
+def _files_with_problems(tx: Tx, table_nos: Collection[int]) -> Iterator[AdoptedFile]:
+    files = (each for each in adopted_files.read_all(tx) if each.state.problem)
+    return (each for each in files if not tables_of(tx, each).isdisjoint(table_nos))

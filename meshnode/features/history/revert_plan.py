@@ -31,7 +31,7 @@ from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.errors import BusyError
 from meshnode.features.adoption.sync import base_rows
-from meshnode.features.history.file_problems import awaits_close
+from meshnode.features.history.completeness import awaits_close
 from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.row_history import cell_changes
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of

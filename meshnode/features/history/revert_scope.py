@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from meshnode.api.views.common import Key
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.history import transactions
-from meshnode.features.history.file_problems import file_warnings, tables_of
+from meshnode.features.history.completeness import file_warnings, tables_of
 from meshnode.features.history.revert_plan import RevertPlan, RevertStep, UndoPlan
 from meshnode.features.history.table_history import Cutoff, TableHistory, checked_time, usable_tables
 from meshnode.runtime.runtime import Runtime

@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from meshnode.features.backup.backup import backup
 from meshnode.features.joining import home_files, left_behind
-from meshnode.features.joining.progress import JoinProgress
-from meshnode.features.joining.switch import has_rows, switch_mesh
+from meshnode.features.joining.switch import JoinProgress, has_rows, switch_mesh
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.model.site import SiteKey

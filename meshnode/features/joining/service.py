@@ -15,8 +15,7 @@ from meshnode.engine.apply import content_retry
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.joining import adopted, deleted_rows, left_behind
-from meshnode.features.joining.progress import JoinProgress
-from meshnode.features.joining.switch import has_rows
+from meshnode.features.joining.switch import JoinProgress, has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import Config

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
+from msgspec.structs import replace
+
+from meshnode.api.views.pairing import JoinStatus
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import announce_from_the_start
@@ -44,23 +47,13 @@ _MESH_KEYS: Final = (
 )
 
 
-class Reporter(Protocol):
-    """Receives the progress of the switch."""
-
-    def begin(self, phase: str, total: int) -> None:
-        """Start a phase with `total` units of work."""
-
-    def advance(self, done: int) -> None:
-        """Count more finished units."""
-
-
 def has_rows(tx: Tx) -> bool:
     """Return whether the device has any rows, deletions or adopted files that a merge would bring along."""
     sql = "SELECT 1 FROM meshnode_rows UNION ALL SELECT 1 FROM meshnode_log LIMIT 1"
     return tx.execute(sql).fetchone() is not None or bool(adopted_files.read_all(tx))
 
 
-def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collection[int], reporter: Reporter) -> None:
+def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collection[int], progress: JoinProgress) -> None:
     """Continue in `mesh` with the same site and rows. The context must not be used afterwards.
 
     `rematched` are the numbers of the adopted tables whose rows come from their file again.
@@ -70,8 +63,8 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     left_behind.remove_foreign_rows(context, tx)
     _keep_conflict_values(context, tx)
     deleted_rows.restore_incomplete(context, tx)
-    reporter.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
-    total = winners.collect(context, tx, reporter.advance)
+    progress.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
+    total = winners.collect(context, tx, progress.advance)
     schema = resign.own_schema(context, tx)
     _forget_mesh(context, tx)
     _enter_mesh(context, tx, mesh)
@@ -83,8 +76,8 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
         )
     announce_from_the_start(context, tx)
     resign.sign_schema(context, tx, schema)
-    reporter.begin("signing", total)
-    resign.sign_winners(context, tx, reporter.advance)
+    progress.begin("signing", total)
+    resign.sign_winners(context, tx, progress.advance)
 
 
 def _keep_conflict_values(context: Context, tx: Tx) -> None:
@@ -126,3 +119,26 @@ def _enter_mesh(context: Context, tx: Tx, mesh: JoinedMesh) -> None:
     context.mesh_id, context.founder = mesh.mesh_id, mesh.founder
     context.set_membership(evaluate_membership([], mesh.founder))
     store_admission(context, tx, mesh)
+
+
+class JoinProgress:
+    """The progress of a join, written by the thread that does the work and read from the event loop."""
+
+    def __init__(self) -> None:
+        self.status = JoinStatus()
+
+    def begin(self, phase: str, total: int = 0) -> None:
+        """Start a phase with `total` units of work."""
+        self.status = JoinStatus(phase=phase, total=total)
+
+    def advance(self, done: int) -> None:
+        """Count more finished units."""
+        self.status = replace(self.status, done=self.status.done + done)
+
+    def tell(self, message: str) -> None:
+        """Show a message from the pairing handshake."""
+        self.status = replace(self.status, message=message)
+
+    def backing_up(self, _step: str, done: int, total: int) -> None:
+        """Show the progress of the backup."""
+        self.status = JoinStatus(phase="backup", done=done, total=total)

@@ -1,18 +1,23 @@
-"""Serve incoming pairing connections on the node's main endpoint (profile §10.2)."""
+"""The admitting side of pairing: the listener for invites, and the transactions that admit a device (profile §10)."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Awaitable
 
-from meshnode.features.pairing import invite_store
+from meshnode.engine.core.context import Context
+from meshnode.errors import CloseCode
+from meshnode.features.pairing import invite_store, invite_validation
 from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter
-from meshnode.features.pairing.pairing_jobs import PairingJobs
-from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties
+from meshnode.features.pairing.invite_validation import InviterReply, PendingApproval
+from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties, Proof
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.notifier import ChangeNotifier
+
+JOINERS = b""  # all joiners share one writer lane, so they cannot crowd out members
 
 
 class InviteListener:
@@ -38,3 +43,53 @@ class InviteListener:
         )
         nonce = secrets.token_bytes(NONCE_BYTES)
         return run_inviter(link, parties, self._jobs, name=self._settings.name, nonce=nonce, unknown=self._unknown)
+
+
+class PairingJobs:
+    """Implements `InviteStore` and `NearbyStore` on the node's storage."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+
+    async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
+        """Return the close code if the joiner may not use this invite, otherwise None."""
+        return await self._storage.transact(
+            lambda context, tx: invite_validation.invite_rejection_reason(context, tx, invite_id, public_key), JOINERS
+        )
+
+    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> InviterReply | PendingApproval | CloseCode:
+        """Check the proof, consume the invite and vouch for the joiner, in one transaction."""
+        return await self._storage.transact(
+            lambda context, tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name), JOINERS
+        )
+
+    async def decided(self, invite_id: bytes, seconds: float) -> bool:
+        """Return True if approval is no longer pending. Otherwise wait up to `seconds` for a write and return False."""
+        changed = self._storage.changed.listen()
+
+        def is_decided(tx: Tx) -> bool:
+            invite = invite_store.get(tx, invite_id)
+            return invite is None or not invite.awaits_approval(wall_ms())
+
+        if await self._storage.read(is_decided):
+            return True
+        await ChangeNotifier.wait(changed, seconds)
+        return False
+
+    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
+        """Return the close code if this site cannot be admitted even with approval, otherwise None."""
+        return await self._storage.transact(
+            lambda context, _tx: invite_validation.cannot_admit_reason(context, public_key), JOINERS
+        )
+
+    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+        """Vouch for a nearby site. Return its initial records, or the close code if it cannot be admitted."""
+
+        def vouch(context: Context, tx: Tx) -> tuple[bytes, ...] | CloseCode:
+            rejection = invite_validation.cannot_admit_reason(context, public_key)
+            if rejection is not None:
+                return rejection
+            invite_validation.admit(context, tx, public_key, name, "nearby")
+            return invite_validation.records_for(context, tx, public_key)
+
+        return await self._storage.transact(vouch, JOINERS)

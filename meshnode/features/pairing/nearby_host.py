@@ -16,6 +16,7 @@ import msgspec
 
 from meshnode.api.views.pairing import CandidateView, NearbyView
 from meshnode.errors import CloseCode, MeshError, NotFoundError
+from meshnode.features.pairing.invite_listener import PairingJobs
 from meshnode.features.pairing.nearby_handshake import (
     BUSY,
     HostContext,
@@ -24,7 +25,6 @@ from meshnode.features.pairing.nearby_handshake import (
     run_host,
 )
 from meshnode.features.pairing.nearby_protocol import CodeComparison
-from meshnode.features.pairing.pairing_jobs import PairingJobs
 from meshnode.features.replication.network import Network
 from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings

@@ -6,8 +6,8 @@ import pytest
 from support.blobs import Note, data, notes
 from support.nodes import PATIENCE_S
 
-from meshnode.features.blobs import pacing
-from meshnode.features.blobs.pacing import Pacer
+from meshnode.features.blobs import streams
+from meshnode.features.blobs.streams import Pacer
 from meshnode.limits import MIB
 from meshnode.testing import LocalMesh
 from meshnode.util.notifier import ChangeNotifier
@@ -47,7 +47,7 @@ async def test_constant_writes_leave_three_quarters_of_the_time_to_the_transfer(
         if pausing is None or pausing.done():
             pausing = asyncio.ensure_future(pacer.pause_for_rows())
         paused += await is_paused(pausing)
-        clock[0] += pacing.LONGEST_PAUSE_S / 20
+        clock[0] += streams.LONGEST_PAUSE_S / 20
     assert paused == pytest.approx(100, abs=10)
 
 
