@@ -30,10 +30,10 @@ class Placement:
 
 
 def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: str, *, force: bool) -> Placement:
-    """Record the final paths in the staged home. Raises UsageError if a path is unusable.
+    """Choose where the store and each adopted file go, and record that in the staged home. Raises UsageError.
 
-    `setting` is the backup's `database` setting. `chosen` replaces the path of the first adopted file, or if there is
-    none, of the store.
+    `setting` is the backup's `database` setting. `chosen` is the path given with `--database`. It applies to the first
+    adopted file, or if there is none, to the store. An adopted file that still exists is kept, unless `force` is set.
     """
     files = sorted(read_adopted_files(store), key=lambda file: not file.options.primary)
     if chosen and not files:
@@ -53,7 +53,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
         if is_first:
             placement.database = target
         (placement.included if copy.exists() else placement.left_out).append(str(target))
-        # A file at a newly chosen path may be unrelated, so it is never merged with the mesh.
+        # An existing file at a newly chosen path may be unrelated, so it is never kept and merged with the mesh.
         is_restored = copy.exists() and (force or is_redirected or not target.exists())
         if is_restored:
             placement.moves[copy] = target

@@ -139,6 +139,7 @@ class BlobExchange:
         await self._mark_lost([each for each in wanted if each.problem])
         not_yet_marked = [each.blob for each in wanted if each.problem is not Problem.UNAVAILABLE]
         now = asyncio.get_running_loop().time()
+        # A blob is marked only after some time without a source, since a peer that has it may be about to answer.
         self._no_source_since = {
             blob: self._no_source_since.get(blob, now)
             for blob in not_yet_marked

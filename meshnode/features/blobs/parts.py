@@ -57,6 +57,7 @@ def missing_parts(context: Context, tx: Tx, blob: Blob, reserved: Collection[int
 
 
 def _check_quota(tx: Tx, stored: StoredBlob, reserved_bytes: int = 0) -> None:
+    """Raise NoRoomError unless the quota has room for this blob, and for `reserved_bytes` of more urgent ones."""
     if not content.listed_digests(tx, stored.no):  # otherwise it counts as used already
         settings.check_quota(tx, stored.blob.size + reserved_bytes)
 

@@ -121,7 +121,7 @@ class AttachmentService:
             stored = await runtime.storage.read(lambda tx: content.find(tx, blob))
             if stored is None:
                 raise NotFoundError("no row on this device refers to this attachment")
-            if stored.missing and last_missing is None:
+            if stored.missing and last_missing is None:  # only on the first pass
                 await self._request(blob)
             if stored.missing != last_missing:
                 yield stored

@@ -123,7 +123,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
                 name=name.encode()[:LABEL_BYTES].decode(errors="ignore"),
                 software=software,
                 scope=context.policy.scope.patterns,
-                after=start.checkpoints if start.cursor else None,
+                after=start.checkpoints if start.cursor else None,  # a complete bundle builds on nothing
                 holds={each: state for each, state in received.items() if state is not None},
             ),
             introduce=_introduction(context, tx),

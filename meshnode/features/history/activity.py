@@ -85,7 +85,8 @@ class _Describer:
         elif written:
             action = "update"
         else:
-            return
+            return  # only internal cells were written
+        # The label uses earlier values too, so that a deleted row still has a name.
         known = {name: value for _, cells in earlier_writes for name, value in (cells or {}).items()} | after.values
         plain_key = without_internal(key_of(key))
         yield ChangedRow(

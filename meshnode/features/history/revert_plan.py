@@ -126,6 +126,7 @@ class RevertPlan:
         for key_bytes, state in states:
             if (cutoff := self._cutoff_of(key_bytes)) is None:
                 continue
+            # A merged cell can include an excluded edit although another device's write is its latest.
             may_differ = cutoff.affects(state) or self._merged.changed_after(state, cutoff.at_ms)
             if may_differ and (step := self._plan_row(key_bytes, state, cutoff)):
                 yield step

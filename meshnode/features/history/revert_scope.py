@@ -40,6 +40,7 @@ class RevertScope:
     """A revert within one snapshot. Raises NotFoundError or UsageError."""
 
     def __init__(self, tx: Tx, runtime: Runtime, request: RevertRequest) -> None:
+        """Make one plan per table: to go back to a time, or else to undo the named transaction."""
         _check_arguments(request)
         self.position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
         self._key = request.key

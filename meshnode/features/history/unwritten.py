@@ -103,7 +103,8 @@ class UnwrittenCells:
                 defaults[name] = None
         for each in self._file_columns:
             # A filler is the value that a migration gave every existing row, so it overrides the default.
-            value = each.default if each.filler is None and (each.not_null or table.has_token) else each.filler
+            uses_default = each.filler is None and (each.not_null or table.has_token)
+            value = each.default if uses_default else each.filler
             if value is None and each.not_null:
                 defaults.pop(each.name, None)
             else:

@@ -70,6 +70,7 @@ class WatermarkChecker:
         if site == self._own and group.applied > self._clock:
             faults.append(f"{claims}, but this node's own clock is at {clock_text(self._clock)}")
         watermark_position = self._watermark_position(group)
+        # A held event that arrived after the watermark was set is its author's fault, and not the watermark's.
         skipped = [hlc for hlc, position in held if watermark_position is None or position < watermark_position]
         if skipped:
             faults.append(f"{claims}, but the event at {clock_text(min(skipped))} is held")

@@ -64,7 +64,7 @@ class RepairJob:
         for position in damage.mislabelled:
             _restore_log_columns(context, tx, position)
         if damage.damaged or damage.gaps:
-            abandon(context, tx)
+            abandon(context, tx)  # rebuilds in progress may have read the events that are removed here
             event_log.remove(tx, damage.damaged)
             removed_ranges.record(tx, damage.damaged, removed_ranges.LOST)
             for first, last in damage.gaps:

@@ -105,7 +105,8 @@ def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:
     state = row_states.get(tx, winner.table_no, winner.key_bytes)
     if state is None:
         return
-    old, new, carried = winner.rank, event.rank, winner.columns or ()
+    old, new = winner.rank, event.rank
+    carried = winner.columns or ()  # the cells that the new event has
     replaced = RowState(
         new if state.tombstone == old else state.tombstone,
         new if state.upsert == old else state.upsert,

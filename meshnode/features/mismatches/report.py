@@ -109,6 +109,7 @@ def _mismatches_with(
         else:
             found = list(compare(report, ours, theirs))
         if found and all(map(is_exchanged, sides)):
+            # If the member runs an older version of the application, the fix is to upgrade it there.
             must_upgrade = report.adopted and is_behind(schemas(), sides[0], site, mesh.own)
             yield from (replace(each, fix_elsewhere=True) if must_upgrade else each for each in found)
 

@@ -81,7 +81,10 @@ class Gossip:
     def next_job(
         self, members: frozenset[bytes], commits: int, monotonic_ms: int, *, publishing: bool, final: bool = False
     ) -> ReportJob | None:
-        """Return the store work that is due, if any. `final` lifts the rate limit before the node goes offline."""
+        """Return a job that stores the received reports and refreshes ours, or None if neither is due.
+
+        `commits` counts the store's transactions. `final` lifts the rate limit before the node goes offline.
+        """
         arrivals = tuple(self._arrivals.values())
         self._arrivals.clear()
         self._queued_bytes.clear()
@@ -94,6 +97,7 @@ class Gossip:
         is_needed = final or self._refreshed_at is None or is_member_offline
         changed = bool(arrivals) or commits != self._refreshed_at
         self.deferred = can_be_relayed and publishing and is_needed and changed and bool(self._peers)
+        # Signing is rate-limited by a token bucket, which is stored as the time at which it will be full again.
         has_token = self._bucket_full_ms - monotonic_ms <= (REPORT_BURST - 1) * REPORT_INTERVAL_MS
         refresh = self.deferred and (final or has_token)
         members_changed = can_be_relayed and members != self._members

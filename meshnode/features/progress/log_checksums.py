@@ -35,7 +35,7 @@ class GroupSum(NamedTuple):
 
 
 def by_group(tx: Tx) -> dict[tuple[int, int], GroupSum]:
-    """Return the summaries by site number and table number."""
+    """Return each group's summary by site number and table number, adding up cached and freshly summed chunks."""
     stale = _stale_chunks(tx)
     cached = tx.execute("SELECT chunk, site_no, table_no, events, checksum, physical FROM meshnode_log_sums")
     rows = [row[1:] for row in cached if row[0] not in stale]

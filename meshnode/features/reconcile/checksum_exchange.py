@@ -129,6 +129,7 @@ class ChecksumExchange:
 
         def read(tx: Tx) -> ChecksumsResponse:
             pending = backlog(tx, driver.peer, PATH, peer_scope.contains, wall_ms())
+            # Rows will still change if history is requested, a table is being rewritten or large values are awaited.
             settled = pending.settled and not (pending.requests or is_rewriting or waiting_rows.exist(tx))
             stale_files = [file.no for file in adopted_files.read_all(tx) if str(home / file.path) in stale_paths]
             return ChecksumsResponse(request.id, settled, summarize(tx, peer_scope, stale_files))

@@ -100,14 +100,14 @@ class ComparisonCoordinator:
             self._deleted_rows.on_frame_untrusted(driver, frame)
         elif initiator is not None and initiator.id == frame.id and initiator.driver is driver:
             initiator.on_frame_untrusted(frame)
-        elif isinstance(frame, Compare):
+        elif isinstance(frame, Compare):  # the peer opens a comparison of its own
             self._start_responder(driver, frame)
         elif responder is not None and responder.id == frame.id and responder.driver is driver:
             if isinstance(frame, CompareEnd):
                 self._cancel_responder(responder)
             else:
                 responder.on_frame_untrusted(frame)
-        elif isinstance(frame, CompareRequest):
+        elif isinstance(frame, CompareRequest):  # for one that has ended; other late frames need no reply
             driver.send_comparison(CompareEnd(frame.id, "unknown comparison id"))
 
     def ended(self, driver: SessionDriver) -> None:

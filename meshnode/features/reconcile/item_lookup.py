@@ -144,7 +144,7 @@ class ItemLookup:
         return comparison.UNEXPLAINED
 
     def _is_waited_for(self, name: EventName, entry: TableEntry) -> bool:
-        """Return whether the event was rejected here, or an outstanding request covers it."""
+        """Return whether the event is expected: it was rejected here and will be resent, or a request covers it."""
         site_no = self._sites.find(self._tx, name.site)
         if site_no is not None and entry.no is not None:
             group = watermarks.load(self._tx, site_no, entry.no)

@@ -317,7 +317,7 @@ class RowClassifier:
     def set_of(self, row: ComparedRow) -> int | None:
         """Return the row's set, or None if it has no clocks or was written after the bound."""
         _, tombstone, groups, _ = row
-        highest = groups[-1][0] if groups else tombstone
+        highest = groups[-1][0] if groups else tombstone  # the rank of its latest write, or else of its delete
         if highest is None or highest > self._bound or (tombstone is not None and tombstone > self._bound):
             return None
         return FROZEN if self._has_horizon and row.lowest < self._horizon else ROWS

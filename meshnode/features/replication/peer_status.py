@@ -168,7 +168,7 @@ def catch_up_views(mesh: MeshSnapshot) -> list[CatchUpView]:
 def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> PeerView:
     """Describe a member's connection and lag, from the acks and watermarks that it sent to this node."""
     tx = mesh.tx
-    row = mesh.rows.get(member.site)
+    row = mesh.rows.get(member.site)  # from its last hello or bundle; None if there has been no contact
     state = mesh.peer_states.get(member.site, PeerState())
     note = state.stopped or state.note
     stuck = bool(state.stopped)
@@ -182,8 +182,8 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
             blobs = count_unconfirmed(tx, member.site, offered, mesh.now_ms)
             pending = backlog(tx, member.site, PATH, wants, mesh.now_ms, state.links)
             if not state.linked and (pending.events_behind or pending.records_behind or blobs):
-                lacks_blobs = blobs and folder_state.read(tx, member.site).lacks_blobs
-                in_folder = not lacks_blobs and folder_state.covers_backlog(tx, member.site, wants, mesh.now_ms)
+                folder_lacks_blobs = blobs and folder_state.read(tx, member.site).lacks_blobs
+                in_folder = not folder_lacks_blobs and folder_state.covers_backlog(tx, member.site, wants, mesh.now_ms)
             groups = peer_groups(
                 mesh.applied,
                 mesh.peer_watermarks[member.site],
@@ -316,7 +316,7 @@ def _behind_view(view: PeerView) -> BehindView:
     if view.blobs_behind:
         state = LEFT_IN_FOLDER if view.in_folder else "not confirmed"
         reasons.append(f"{view.blobs_behind} large values or attachments {state}")
-    if not reasons and not view.stuck:
+    if not reasons and not view.stuck:  # no lag is known, but its backlog has not ended; a stall is in `note`
         reasons.append("has not confirmed that it sent everything; run `meshnode status` on that device")
     if view.note:
         reasons.append(view.note)

@@ -44,7 +44,8 @@ class RowCheck:
         behind, warnings = [], []
         for peer, comparison in zip(linked, comparisons, strict=True):
             warnings += [f"{peer.name or peer.short}: {each}" for each in comparison.intended]
-            if reason := "; ".join(filter(None, [comparison.pending, *comparison.differences])):
+            reason = "; ".join(filter(None, [comparison.pending, *comparison.differences]))
+            if reason:
                 behind.append(BehindView(site=peer.site, short=peer.short, name=peer.name, linked=True, reason=reason))
         self.is_final = not any(comparison.pending for comparison in comparisons)
         return replace(result, complete=not behind, behind=behind, warnings=warnings)

@@ -145,7 +145,7 @@ class ReplicationService:
         if inbox is None:
             return "the sync folder has not been read yet"
         names = ", ".join(view.name or view.short for view in disconnected if view.site in inbox.unread)
-        return names and f"a file from {names} in the sync folder is incomplete or has not been imported"
+        return f"a file from {names} in the sync folder is incomplete or has not been imported" if names else ""
 
     async def _deleted_rows_reason(self, views: Sequence[PeerView]) -> str:
         """Return a reason if a member disconnected before any was asked for the values that a conflict needs, or ""."""

@@ -83,7 +83,7 @@ class DeletedRows:
             sent: list[bytes] = []
             events = self._last_events(table, row) if table else []
             if table is None or not all(may_send(table.no, to_sql(each.hlc.physical)) for each in events):
-                yield LastValues()
+                yield LastValues()  # empty: the row is not deleted alike here, or the policy forbids sending it
                 continue
             for event in (each for each in events if each.rank < row.below):
                 if size >= BATCH_BYTES or count == BATCH_EVENTS:

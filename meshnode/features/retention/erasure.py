@@ -200,7 +200,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     clocks: list[tuple[bytes, Hlc]] = []
     for position, site_no, state, data in erasure_store.events_about(tx, table_no, key_bytes):
         event = event_log.parse(data)
-        if event.key_bytes == key_bytes:
+        if event.key_bytes == key_bytes:  # the search also finds events that merely contain these bytes
             receipts[position] = event.event_id
             clocks.append((event.site, event.hlc))
             if state == event_log.HELD:
@@ -208,7 +208,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     event_log.remove(tx, receipts)
     removed_ranges.record(tx, receipts, removed_ranges.FORGOTTEN)
     replay_bounds.record_removed(tx, context.site, clocks)
-    abandon(context, tx)
+    abandon(context, tx)  # rebuilds in progress may have read these events
     held.save_receipts(tx, receipts.values())
     for stream in erasure_store.streams_in_flight(tx, receipts, key_bytes):
         reopen(context, tx, stream)

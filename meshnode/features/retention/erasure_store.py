@@ -65,7 +65,7 @@ def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> li
         " FROM meshnode_staged AS f JOIN meshnode_sites AS s ON s.no = f.site_no",
         (key_bytes, _DEFLATED),
     )
-    streams = {}
+    streams = {}  # SQL cannot search a compressed frame, so the query returns those whole
     for site, site_no, path, packed, has_key, deflated in found:
         stream = Stream(site, site_no, path)
         items = unpack_items(stream, packed)

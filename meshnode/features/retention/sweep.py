@@ -220,14 +220,17 @@ class Sweep:
         for content, and otherwise to the edits that some member has not confirmed.
         """
         table = self._context.destination(tx, entry)
-        if table is None or not (merged := table.merged_columns):
+        if table is None or not table.merged_columns:
             return set()
+        merged = table.merged_columns
         has_conflict = any(each.column in merged for each in conflict_store.derived(tx, table.no, key))
         since = ZERO if has_conflict or waiting_rows.ranks(tx, table.no, key) else self._unconfirmed
         if since is None:
             return set()
         events = [each for _, each in event_log.of_row(tx, table.no, key) if each.columns]
         edits = [each for each in events if each.hlc >= since and merged & table.accepted(each.columns or {}).keys()]
+        # An edit's ancestry has one claim per column, whose `parents` are the clocks of the writes that it started
+        # from.
         claims = (claim for each in edits if each.ancestry for claim in decode_untrusted(each.ancestry).values())
         parents = {clock for claim in claims for clock in claim.parents or ()}
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}

@@ -23,7 +23,7 @@ def receipt_lines(receipt: ConfigReceipt, format_value: Callable[[Any], str]) ->
         yield f"the running node ({receipt.site[:8]}) applied {what}"
     elif receipt.reloaded:
         yield f"the running node ({receipt.site[:8]}) read the file but keeps its current values"
-    elif receipt.site:
+    elif receipt.site:  # a node is running, but failed to apply the file or read another version of it
         yield "the running node did not confirm the change: see `meshnode config show`"
     if receipt.restart_required:
         yield f"restart to apply: {', '.join(receipt.restart_required)}"

@@ -87,7 +87,10 @@ class _Page:
         self._tables: dict[int, tuple[str, str] | None] = {}
 
     def view(self, entry: Entry, before: int) -> EventView:
-        """Describe one event. `before` is the position of the previous event shown."""
+        """Describe one log entry. A damaged one is shown with its fault, and with blanks for what cannot be read.
+
+        `before` is the position of the previous event shown, from which removed events are counted.
+        """
         site = self._site(entry.site_no)
         table = self._table(entry.table_no)
         verify = self._query.verify

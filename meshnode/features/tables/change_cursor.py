@@ -133,6 +133,7 @@ def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeVie
 
 
 def _change_view(change: queries.FeedEntry, own_site: bytes) -> ChangeView:
+    """Convert a feed entry for subscribers: drop internal columns, and show those that a delete cleared as None."""
     row = change.change
     exists = row.exists
     cleared = [name for name in row.cleared if not is_internal(name)] if exists and row.cleared else []

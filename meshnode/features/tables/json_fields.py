@@ -73,6 +73,7 @@ def _has_attachment(value: Any, depth: int) -> bool:
 
 
 def _is_structured(python: Any) -> bool:
+    """Return whether a type is a collection other than text or bytes, or a class with fields."""
     if not isinstance(python, type) or issubclass(python, str | bytes | bytearray | memoryview):
         return False
     is_object = dataclasses.is_dataclass(python) or pydantic_models.is_model(python)

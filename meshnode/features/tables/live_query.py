@@ -113,6 +113,7 @@ async def live_rows(
         query = await loop.run_in_executor(thread, LiveQuery, files, sql, params, row, misfit)
         while not host._ended():
             notified, began = changed.listen(), loop.time()
+            # Some applications' files are synced only while closed, so the query must not keep one open between polls.
             adopted = await host.storage.read(adopted_files.primary) if len(files) > 1 else None
             must_close = adopted is not None and adopted.options.profile.access is Access.WHEN_CLOSED
             result = await loop.run_in_executor(thread, query.poll_and_close if must_close else query.poll)

@@ -60,6 +60,7 @@ class UnseenWrites:
             self._found.append(_Unseen(table, stored.key_bytes, None, Side(stored.state.tombstone, None)))
 
     def _needs_record(self, rank: Rank) -> bool:
+        """Return whether a conflict with this write must be recorded here, because ancestry will not reveal it."""
         return not derives_conflict_with(self._context, self._tx, rank)
 
     def record(self) -> None:
