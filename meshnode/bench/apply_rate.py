@@ -16,9 +16,8 @@ from itertools import islice
 from pathlib import Path
 
 from meshnode.bench.baseline import SHARE, Baseline, Signatures
-from meshnode.bench.durability import fsyncs, wal_sequence
 from meshnode.bench.homes import create_founder_home, new_author
-from meshnode.bench.results import Apply
+from meshnode.bench.results import Apply, fsyncs, wal_sequence
 from meshnode.bench.workload import batches, signed_events
 from meshnode.engine.apply.commit import commit_events
 from meshnode.home.database_file import database_of
@@ -45,7 +44,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
         closing(Engine.open(file.writer(meter.timing), environment(file), key)) as engine,
         closing(VerifierPool()) as pool,
     ):
-        mesh_id, commits = engine.context.mesh_id, meter.commits.read()[0][-1]
+        mesh_id, commits = engine.context.mesh_id, meter.commits.count
         sequence = wal_sequence(home.database_path)
         done, applying_s, cpu_s = 0, 0.0, 0.0
         now_ms = wall_ms()
@@ -59,7 +58,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
             baseline.sample(SHARE * taken)
             done += len(data)
             await asyncio.sleep(0)  # allow cancellation
-        synced = fsyncs(meter.commits.read()[0][-1] - commits, sequence, wal_sequence(home.database_path))
+        synced = fsyncs(meter.commits.count - commits, sequence, wal_sequence(home.database_path))
     cpu_s += _children_cpu_s() - children_s
     return Apply(
         per_s=done / applying_s,
@@ -76,6 +75,7 @@ def _children_cpu_s() -> float:
 
 
 def _apply(engine: Engine, author: bytes, data: Sequence[bytes], pool: VerifierPool) -> None:
+    """Commit events batch by batch, while the pool verifies the next window of batches."""
     context, snapshot = engine.context, engine.context.snapshot
     assert snapshot is not None
     verification = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)

@@ -70,7 +70,7 @@ def _write_random(path: Path, size: int) -> None:
 async def _timed_download(both: NodePair, attachment: Attachment, share: float = 1.0) -> float:
     """Bring `b` online. Return the seconds from the row's arrival until this share of the content is stored."""
     await both.b.client.set_online(True)
-    begun = await both.b.has(f"SELECT 1 FROM {TABLE} WHERE id = ?", attachment.hash)  # noqa: S608  # our own name
+    begun = await both.b.wait_for_row(f"SELECT 1 FROM {TABLE} WHERE id = ?", attachment.hash)  # noqa: S608  # our own name
     async for step in both.b.client.fetch_attachment(attachment, timeout_s=TIMEOUT_S):
         if step.bytes >= attachment.size * share:
             break

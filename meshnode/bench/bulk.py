@@ -115,6 +115,7 @@ async def _dial_bare(seconds: float, port: int) -> None:
 
 
 async def _serve_own() -> None:
+    """Receive a stream on meshnode's endpoint. The sender ends it by sending its size on the control stream."""
     received, total, over = Received(), bytearray(), asyncio.Event()
 
     def check_done() -> None:

@@ -13,8 +13,7 @@ from statistics import median
 from blake3 import blake3
 
 from meshnode.bench.baseline import Baseline, Call, Signatures
-from meshnode.bench.durability import fsyncs, wal_sequence
-from meshnode.bench.results import Ceilings
+from meshnode.bench.results import Ceilings, fsyncs, wal_sequence
 from meshnode.bench.workload import COLUMNS, KEY, TABLE, key, values
 from meshnode.limits import BATCH_EVENTS
 from meshnode.store.sqlite.database import Database

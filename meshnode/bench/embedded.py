@@ -30,7 +30,7 @@ async def live_embedded(folder: Path, writes: int) -> LiveResult:
         fail_on_timeout(TIMEOUT_S + writes, f"the other node did not receive all {writes} writes"),
     ):
         async for change in node.changes(since=0):
-            if "rank" in change.columns:
+            if "rank" in change.columns:  # the time of the write; the warm-up row has none
                 taken.append((time.perf_counter() - change.columns["rank"]) * 1000)
             if len(taken) == writes:
                 break
@@ -38,6 +38,7 @@ async def live_embedded(folder: Path, writes: int) -> LiveResult:
 
 
 async def _write(folder: str, address: str, writes: str) -> None:
+    """Write rows with the current time in `rank`, once both nodes are in sync. Exit when stdin closes."""
     ended = asyncio.create_task(asyncio.to_thread(sys.stdin.read))
     async with embedded(Path(folder), free_port(), address) as node:
         await node.put(TABLE, {"id": "warm-up"}, {})

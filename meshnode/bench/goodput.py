@@ -24,6 +24,7 @@ async def own_goodput(seconds: float) -> float:
 
 
 async def _stream(kind: str, seconds: float) -> float:
+    """Run both ends of a stream and return its MB/s. The server prints a line when ready, and then the rate."""
     port, pipe = free_port(), asyncio.subprocess.PIPE
     processes = []
 

@@ -52,5 +52,5 @@ async def _write_cpu_s(group: PeerGroup, peers: int, first: int, events: int) ->
     await group.start_peers(peers)
     before = fine_cpu_s(group.node.pid)
     await write_rows(group.node.client, first, events)
-    await group.node.has(_SETTLED, peers)  # polling the node itself would count as its CPU time
+    await group.node.wait_for_row(_SETTLED, peers)  # polling the node itself would count as its CPU time
     return fine_cpu_s(group.node.pid) - before

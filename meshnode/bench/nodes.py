@@ -186,7 +186,7 @@ class NodeProcess:
         """Return the CPU seconds used by the node and its children."""
         return sum(map(cpu_s, family(self.pid)))
 
-    async def has(self, sql: str, *values: object) -> float:
+    async def wait_for_row(self, sql: str, *values: object) -> float:
         """Poll until the query returns a row, and return `time.perf_counter()`. Raises StoreError on timeout."""
         with open_read_only(self.home.database_path) as database:
             end = time.perf_counter() + TIMEOUT_S

@@ -25,13 +25,14 @@ def svg(figures: Figures) -> str:
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
         _text(LEFT, 24, "Catch-up, events per second", size=15),
         _text((LEFT + WIDTH - RIGHT) / 2, HEIGHT - 10, "events in the receiver's log", anchor="middle"),
-        *_drawn(figures.growth, ceiling),
+        *_chart_elements(figures.growth, ceiling),
         "</svg>",
     ]
     return "\n".join(parts) + "\n"
 
 
-def _drawn(growth: Sequence[Window], ceiling: float | None) -> Iterator[str]:
+def _chart_elements(growth: Sequence[Window], ceiling: float | None) -> Iterator[str]:
+    """Yield the SVG elements of the grid, the ceiling and the curve. The x axis is logarithmic."""
     if not growth:
         yield _text(
             LEFT, HEIGHT // 2, "nothing was measured: run `meshnode bench` without --only, or with --only growth"

@@ -22,7 +22,8 @@ def cpu_s(pid: int) -> float:
     if not sys.platform.startswith("linux"):
         return _clock(_ps(pid, "cputime"))
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    user_ticks, system_ticks = int(fields[11]), int(fields[12])
+    return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
 
 def family(pid: int) -> list[int]:

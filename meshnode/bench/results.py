@@ -1,6 +1,6 @@
 """Benchmark results, and the ratios derived from them.
 
-There is no portable way to count fsync calls, so they are estimated (`durability.py`). With `synchronous=FULL`, each
+There is no portable way to count fsync calls, so they are estimated by `fsyncs`. With `synchronous=FULL`, each
 commit costs one, and each checkpoint costs three: the WAL, the database file and the new WAL header.
 """
 
@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import ceil
+from pathlib import Path
 from statistics import median
 from typing import Final, TypeVar
 
 import msgspec
 
 GROWTH_FROM: Final = 10_000  # events; below this, startup dominates the rate
+PER_CHECKPOINT: Final = 3  # the WAL, the database file and the next WAL header
+_SEQUENCE: Final = slice(12, 16)  # checkpoint sequence number (sqlite.org/fileformat2.html §4.1)
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
@@ -231,3 +234,19 @@ def percentile(values: Sequence[float], share: float) -> float:
     """Return the nearest-rank percentile, for a `share` between 0 and 1."""
     ordered = sorted(values)
     return ordered[max(ceil(len(ordered) * share) - 1, 0)]
+
+
+def wal_sequence(database: Path) -> int | None:
+    """Return the WAL's checkpoint sequence number, or None if there is no WAL."""
+    try:
+        with database.with_name(f"{database.name}-wal").open("rb") as wal:
+            head = wal.read(32)
+    except OSError:
+        return None
+    return int.from_bytes(head[_SEQUENCE], "big") if len(head) == 32 else None
+
+
+def fsyncs(commits: int, before: int | None, after: int | None) -> int:
+    """Return the fsyncs caused by `commits` and by the checkpoints between two sequence numbers."""
+    checkpoints = (after or 0) - (before or 0)  # None means that there was no WAL
+    return commits + PER_CHECKPOINT * max(checkpoints, 0)

@@ -26,8 +26,7 @@ from meshnode.bench.goodput import goodput
 from meshnode.bench.idle_cost import fan_out, idle
 from meshnode.bench.plan import BenchPlan
 from meshnode.bench.results import CatchUpResult, Figure, Figures, LiveResult, Machine, Start, Window, median_result
-from meshnode.bench.transports import compare_transports
-from meshnode.bench.two_nodes import catch_up, live, pair, start
+from meshnode.bench.two_nodes import catch_up, compare_transports, live, pair, start
 from meshnode.bench.write_rate import author
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
@@ -52,7 +51,7 @@ SCENARIOS: Final = (
     "iroh",
 )
 _ONLY_IF_NAMED: Final = frozenset({"iroh"})  # needs an extra, and may ask the router to map a port
-_OF_A_PAIR: Final = frozenset({"start", "catch-up", "live", "growth"})
+_PAIR_SCENARIOS: Final = frozenset({"start", "catch-up", "live", "growth"})
 
 ProgressCallback = Callable[[str], None]
 """Receives a progress message."""
@@ -105,7 +104,7 @@ class _Run:
 
     async def all(self) -> Figures:
         plan, found = self.plan, Figures(machine=machine(), rounds=self.plan.rounds)
-        single: dict[str, Callable[[Path], Awaitable[Figure]]] = {
+        standalone: dict[str, Callable[[Path], Awaitable[Figure]]] = {
             "ceilings": self._ceilings,
             "goodput": lambda _folder: goodput(plan.stream_s),
             "author": lambda folder: author(folder / "author", plan.author_s),
@@ -117,10 +116,10 @@ class _Run:
             "idle": lambda folder: idle(folder, plan.idle_peers, plan.idle_s),
         }
         for name in SCENARIOS:
-            if name in single and name in self.wanted:
-                rounds = [await self._round(name, single[name], number) for number in self._rounds]
+            if name in standalone and name in self.wanted:
+                rounds = [await self._round(name, standalone[name], number) for number in self._rounds]
                 found = msgspec.structs.replace(found, **{name.replace("-", "_"): median_result(rounds)})
-            elif name == "start" and self.wanted & _OF_A_PAIR:
+            elif name == "start" and self.wanted & _PAIR_SCENARIOS:  # these share two nodes, so they run together
                 found = await self._pairs(found)
         if found.ceilings is not None:  # this rate stands for the whole run, so it is sampled after every round
             ceilings = msgspec.structs.replace(found.ceilings, verify_per_s=self.verifying.per_s)
@@ -135,30 +134,30 @@ class _Run:
         return measure_ceilings(folder, self.plan.ceiling_s, wall_ms())
 
     async def _round(self, name: str, scenario: Callable[[Path], Awaitable[F]], number: int) -> F:
-        async with self._place(name, number) as folder:
+        async with self._round_folder(name, number) as folder:
             return await scenario(folder)
 
     async def _pairs(self, found: Figures) -> Figures:
         """Measure startup, latency and catch-up on a fresh pair in each round, then the long catch-up."""
         plan = self.plan
-        alone = self.wanted & _OF_A_PAIR == {"growth"} and plan.growth_events > 0
-        rounds = [] if alone else [await self._pair_round(number) for number in self._rounds]
+        only_long_catch_up = self.wanted & _PAIR_SCENARIOS == {"growth"} and plan.growth_events > 0
+        rounds = [] if only_long_catch_up else [await self._pair_round(number) for number in self._rounds]
         for name in ("start", "live_control", "catch_up"):
             if values := [getattr(each, name) for each in rounds if getattr(each, name) is not None]:
                 found = msgspec.structs.replace(found, **{name: median_result(values)})
         if "growth" not in self.wanted:
             return found
-        if not plan.growth_events:
+        if not plan.growth_events:  # the quick plan takes the curve from the ordinary catch-up
             return msgspec.structs.replace(found, growth=rounds[-1].growth)
-        async with self._place("growth", 0) as folder, pair(folder) as both:
+        async with self._round_folder("growth", 0) as folder, pair(folder) as both:
             await both.b.start()
             run, growth = await catch_up(both, plan.growth_events, float("inf"), plan.ceiling_s)
         return msgspec.structs.replace(found, growth=growth, growth_run=run)
 
     async def _pair_round(self, number: int) -> _PairRound:
         plan, found = self.plan, _PairRound()
-        names = ", ".join(name for name in SCENARIOS if name in self.wanted & _OF_A_PAIR)
-        async with self._place(names, number) as folder, pair(folder) as both:
+        names = ", ".join(name for name in SCENARIOS if name in self.wanted & _PAIR_SCENARIOS)
+        async with self._round_folder(names, number) as folder, pair(folder) as both:
             if "start" in self.wanted:
                 found.start = median_result([await start(both) for _ in range(plan.starts)])
             else:
@@ -170,7 +169,7 @@ class _Run:
         return found
 
     @asynccontextmanager
-    async def _place(self, name: str, number: int) -> AsyncIterator[Path]:
+    async def _round_folder(self, name: str, number: int) -> AsyncIterator[Path]:
         """Announce a round and yield its temporary folder."""
         await asyncio.sleep(0)  # allow cancellation between rounds
         which = f", round {number + 1} of {self.plan.rounds}" if self.plan.rounds > 1 else ""

@@ -12,7 +12,6 @@ from typing import Final, cast
 
 from meshnode.api.views.common import ChangeView
 from meshnode.bench.baseline import Baseline, Signatures
-from meshnode.bench.durability import fsyncs, wal_sequence
 from meshnode.bench.homes import (
     create_founder_home,
     create_member_homes,
@@ -23,11 +22,22 @@ from meshnode.bench.homes import (
     open_read_only,
 )
 from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, fail_on_timeout, free_port, run_module
-from meshnode.bench.results import CatchUpResult, LiveResult, Start, Window, latency_summary, safe_ratio
+from meshnode.bench.plan import BenchPlan
+from meshnode.bench.results import (
+    CatchUpResult,
+    LiveResult,
+    Start,
+    TransportRates,
+    Window,
+    fsyncs,
+    latency_summary,
+    safe_ratio,
+    wal_sequence,
+)
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
 from meshnode.home.config_file import change_settings
-from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
+from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC, TRANSPORTS
 from meshnode.runtime.storage import wall_ms
 
 SAMPLE_S: Final = 0.01  # sampling interval during catch-up
@@ -76,7 +86,7 @@ async def start(both: NodePair) -> Start:
     await both.a.client.put(TABLE, {"id": key}, values(0))
     await both.b.start()
     up = time.perf_counter()
-    seen = await both.b.has(f"SELECT 1 FROM {TABLE} WHERE id = ?", key)  # noqa: S608  # our own name
+    seen = await both.b.wait_for_row(f"SELECT 1 FROM {TABLE} WHERE id = ?", key)  # noqa: S608  # our own name
     return Start(
         to_up_s=up - both.b.started,
         to_first_row_s=seen - both.b.started,
@@ -109,7 +119,7 @@ async def catch_up(
     await b.client.set_online(False)
     with open_read_only(a.home.database_path) as source, open_read_only(b.home.database_path) as target:
         before, have = log_end(source), log_end(target)
-        await _load(both, events, load_s)
+        await _write_backlog(both, events, load_s)
         wanted, size = log_end(source) - before, event_bytes(source)
         baseline = Baseline(Signatures(wall_ms()).verify)
         baseline.sample(ceiling_s)
@@ -183,18 +193,19 @@ def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:
     sizes = [FIRST_SIZE * factor * 10**power for power in range(4) for factor in SIZES]
     found = []
     for size in [*(each for each in sizes if each < total), total]:
-        from_events = size - min(max(size // 10, WINDOW_EVENTS), size // 2)
-        begun, ended = _reached(samples, from_events), _reached(samples, size)
-        if ended[0] > begun[0]:
-            found.append(Window(events=size, per_s=(ended[1] - begun[1]) / (ended[0] - begun[0])))
+        window_events = min(max(size // 10, WINDOW_EVENTS), size // 2)
+        start_s, start_count = _first_sample_with(samples, size - window_events)
+        end_s, end_count = _first_sample_with(samples, size)
+        if end_s > start_s:
+            found.append(Window(events=size, per_s=(end_count - start_count) / (end_s - start_s)))
     return tuple(found)
 
 
-def _reached(samples: Sequence[Sample], events: int) -> Sample:
+def _first_sample_with(samples: Sequence[Sample], events: int) -> Sample:
     return next((each for each in samples if each[1] >= events), samples[-1])
 
 
-async def _load(both: NodePair, events: int, load_s: float) -> None:
+async def _write_backlog(both: NodePair, events: int, load_s: float) -> None:
     end = time.perf_counter() + load_s
     for first in range(0, events, TRANSACTION_ROWS):
         count = min(TRANSACTION_ROWS, events - first)
@@ -206,14 +217,31 @@ async def _load(both: NodePair, events: int, load_s: float) -> None:
 
 async def _sampled(count: Callable[[], int], wanted: int) -> list[Sample]:
     """Sample the event count until it reaches `wanted`. Raises StoreError after STALL_S without progress."""
-    begun = moved = time.perf_counter()
+    begun = progressed_at = time.perf_counter()
     samples: list[Sample] = [(0.0, 0)]
     while (done := samples[-1][1]) < wanted:
         await asyncio.sleep(SAMPLE_S)
-        now, there = time.perf_counter(), count()
-        if there > done:
-            samples.append((now - begun, there))
-            moved = now
-        elif now - moved > STALL_S:
+        now, received = time.perf_counter(), count()
+        if received > done:
+            samples.append((now - begun, received))
+            progressed_at = now
+        elif now - progressed_at > STALL_S:
             raise StoreError(f"the catch-up stalled at {done} of {wanted} events: see `meshnode doctor`")
     return samples
+
+
+async def compare_transports(folder: Path, plan: BenchPlan) -> TransportRates:
+    """Measure each transport twice in mirrored order, which cancels a steady change in load."""
+    events, seconds = dict.fromkeys(TRANSPORTS, 0), dict.fromkeys(TRANSPORTS, 0.0)
+    async with pair(folder / "quic", TRANSPORT_QUIC) as quic, pair(folder / "iroh", TRANSPORT_IROH) as iroh:
+        pairs = {TRANSPORT_QUIC: quic, TRANSPORT_IROH: iroh}
+        for both in pairs.values():
+            await both.b.start()
+        for transport in (*TRANSPORTS, *reversed(TRANSPORTS)):
+            result, _ = await catch_up(pairs[transport], plan.catch_up_events // 2, plan.load_s / 2, plan.ceiling_s)
+            events[transport] += result.events
+            seconds[transport] += result.seconds
+    return TransportRates(
+        quic_per_s=events[TRANSPORT_QUIC] / seconds[TRANSPORT_QUIC],
+        iroh_per_s=events[TRANSPORT_IROH] / seconds[TRANSPORT_IROH],
+    )

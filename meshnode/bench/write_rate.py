@@ -6,9 +6,8 @@ import time
 from pathlib import Path
 
 from meshnode.bench.baseline import SHARE, Baseline, Signatures
-from meshnode.bench.durability import fsyncs, wal_sequence
 from meshnode.bench.homes import create_founder_home, event_bytes, open_read_only
-from meshnode.bench.results import Author
+from meshnode.bench.results import Author, fsyncs, wal_sequence
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, key, row, values
 from meshnode.node.local import open_local
 from meshnode.runtime.storage import wall_ms
@@ -20,14 +19,14 @@ async def author(folder: Path, seconds: float) -> Author:
     async with open_local(home, writing=True) as node:
         commits, sequence = node.storage.meter.commits, wal_sequence(home.database_path)
         baseline = Baseline(Signatures(wall_ms()).sign)
-        before, done, taken = commits.read()[0][-1], 0, 0.0
+        before, done, taken = commits.count, 0, 0.0
         while taken < seconds:
             begun = time.perf_counter()
             await node.import_rows(TABLE, [row(number) for number in range(done, done + TRANSACTION_ROWS)])
             batch_s = time.perf_counter() - begun
             done, taken = done + TRANSACTION_ROWS, taken + batch_s
             baseline.sample(SHARE * batch_s)
-        synced = fsyncs(commits.read()[0][-1] - before, sequence, wal_sequence(home.database_path))
+        synced = fsyncs(commits.count - before, sequence, wal_sequence(home.database_path))
         rate = done / taken
         singles, begun = 0, time.perf_counter()
         while (taken := time.perf_counter() - begun) < seconds:

@@ -52,9 +52,9 @@ class _Api:
         self, operations: Operations, token: str | None, stopping: asyncio.Event, answers: Mapping[str, Handler]
     ) -> None:
         self._operations = operations
-        self._expected = None if token is None else f"Bearer {token}".encode()
+        self._expected_authorization = None if token is None else f"Bearer {token}".encode()
         self._stopping = stopping
-        self._answers = answers
+        self._overrides = answers
         self._bodies = BodyBudget()
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -83,19 +83,20 @@ class _Api:
         return await self._call(route, request)
 
     async def _call(self, route: Route, request: Request) -> Response:
-        handler = self._answers.get(route.name) or partial(dispatch, route)
+        """Run a route's operation. One that may wait for long is cancelled when the node stops."""
+        handler = self._overrides.get(route.name) or partial(dispatch, route)
         with self._bodies.share() as share:
             work = handler(self._operations, await share.arguments(request, route.takes))
             if route.streams:
                 return jsonl_response(work, self._stopping)
             result = await (unless_stopped(work, self._stopping) if route.operation.waits else work)
-        if route is METRICS and request.method == "GET":
+        if route is METRICS and request.method == "GET":  # as Prometheus scrapes it
             return Response(exposition(result), media_type=CONTENT_TYPE)
         return json_response(result)
 
     def _check_token(self, request: Request) -> None:
         given = request.headers.get("authorization", "").encode()
-        if self._expected is not None and not hmac.compare_digest(given, self._expected):
+        if self._expected_authorization is not None and not hmac.compare_digest(given, self._expected_authorization):
             missing = UsageError("the control token is missing or wrong")
             raise RefusedError(401, missing, {"WWW-Authenticate": "Bearer"})
 

@@ -42,7 +42,11 @@ PING_S = 10.0  # a node that takes longer is reported as unresponsive
 
 
 class ControlClient(ControlOperations):
-    """Performs each operation as a request to the control API, on a new connection."""
+    """Performs each operation as a request to the control API, on a new connection.
+
+    The server limits how long a request waits, so a longer wait is split into several requests. Paths are made
+    absolute, because the node has another working directory.
+    """
 
     def __init__(self, address: ControlAddress) -> None:
         self._address = address
@@ -91,7 +95,8 @@ class ControlClient(ControlOperations):
         for slice_s in _time_slices(timeout_s):
             started = loop.time()
             result = await super().wait(timeout_s=slice_s, live_only=live_only)
-            gave_up = loop.time() - started < slice_s / 2  # waiting longer would not help
+            # The node returns early if it finds a difference that waiting cannot remove.
+            gave_up = loop.time() - started < slice_s / 2
             if result.complete or gave_up:
                 break
         return result

@@ -44,9 +44,9 @@ class ServerLogger(logging.Logger):
 class LimitedConnection(H11Protocol):
     """An HTTP connection that enforces the limit and timeouts."""
 
-    _head_timer: asyncio.TimerHandle | None = None
-    _since = 0.0  # when it began to wait for a request
-    _stalled_from: float | None = None
+    _idle_timer: asyncio.TimerHandle | None = None
+    _idle_since = 0.0  # when it began to wait for a request
+    _stalled_since: float | None = None
 
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **named)
@@ -59,35 +59,35 @@ class LimitedConnection(H11Protocol):
         if len(self.connections) > CONNECTIONS and not self._evict_one():
             self._reject(503, BusyError(f"too many connections (limit {CONNECTIONS}); close some or try again"))
         else:
-            self._await_head()
+            self._update_idle_timer()
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
-        self._stop_waiting()
+        self._cancel_idle_timer()
         self.lost.set()
 
     def data_received(self, data: bytes) -> None:
         if self.transport.is_closing():
             return
         super().data_received(data)
-        self._await_head()
+        self._update_idle_timer()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
-        self._await_head()
+        self._update_idle_timer()
 
     def pause_writing(self) -> None:
         super().pause_writing()
-        self._stalled_from = self.loop.time()
+        self._stalled_since = self.loop.time()
 
     def resume_writing(self) -> None:
         super().resume_writing()
-        self._stalled_from = None
+        self._stalled_since = None
 
     def shutdown(self) -> None:
         """Finish a fully received request; otherwise close the connection."""
         if self.cycle is None or self.cycle.response_complete:
-            self._stop_waiting()
+            self._cancel_idle_timer()
             self.transport.close()
         elif self.cycle.more_body:
             self._reject(503, TransportError(STOPPED))
@@ -103,19 +103,19 @@ class LimitedConnection(H11Protocol):
         """Reject input that is not HTTP."""
         self._reject(400, UsageError("the HTTP request is malformed or its headers are too large"))
 
-    def _await_head(self) -> None:
+    def _update_idle_timer(self) -> None:
         """Run the timeout while no request is active. Incoming bytes do not extend it."""
         if self.cycle is not None and not self.cycle.response_complete:
-            self._stop_waiting()
-        elif self._head_timer is None and not self.transport.is_closing():
+            self._cancel_idle_timer()
+        elif self._idle_timer is None and not self.transport.is_closing():
             late = UsageError(f"no request was received within {HEAD_S:.0f} seconds")
-            self._since = self.loop.time()
-            self._head_timer = self.loop.call_later(HEAD_S, self._reject, 408, late)
+            self._idle_since = self.loop.time()
+            self._idle_timer = self.loop.call_later(HEAD_S, self._reject, 408, late)
 
-    def _stop_waiting(self) -> None:
-        if self._head_timer is not None:
-            self._head_timer.cancel()
-            self._head_timer = None
+    def _cancel_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
 
     def _grace_s(self) -> float:
         """Return how long this client may stall before eviction. Unauthenticated clients get no grace period."""
@@ -123,25 +123,27 @@ class LimitedConnection(H11Protocol):
 
     def _evict_one(self) -> bool:
         """Evict the longest-idle connection, or else the longest-stalled one. Return whether one was evicted."""
-        idle = [
-            each for each in self.connections if isinstance(each, LimitedConnection) and each._head_timer is not None
-        ]
+        connections = [each for each in self.connections if isinstance(each, LimitedConnection)]
+        idle = [each for each in connections if each._idle_timer is not None]
         if idle:
-            oldest = min(idle, key=lambda each: each._since)
-            oldest._stop_waiting()
+            oldest = min(idle, key=lambda each: each._idle_since)
+            oldest._cancel_idle_timer()
             self.connections.discard(oldest)  # free the slot now, before `connection_lost` runs
             oldest.transport.abort()
             return True
-        stalled = [(each._stalled_from, each) for each in self.connections if isinstance(each, LimitedConnection)]
-        overdue = [(at, each) for at, each in stalled if at is not None and self.loop.time() - at >= each._grace_s()]
+        overdue = {
+            each: each._stalled_since
+            for each in connections
+            if each._stalled_since is not None and self.loop.time() - each._stalled_since >= each._grace_s()
+        }
         if not overdue:
             return False
-        min(overdue, key=lambda pair: pair[0])[1].transport.abort()
+        min(overdue, key=lambda each: overdue[each]).transport.abort()
         return True
 
     def _reject(self, status: int, error: MeshError) -> None:
         """Send the error if no response has started, then close."""
-        self._stop_waiting()
+        self._cancel_idle_timer()
         if self.transport.is_closing():
             return
         if self.conn.our_state in (h11.IDLE, h11.SEND_RESPONSE):

@@ -25,12 +25,12 @@ class DashboardPort:
     def __init__(self, operations: Operations, port: int, page: Path, last: Path) -> None:
         self._operations = operations
         self._port = port
-        self._page = page
-        self._last = last
+        self._login_file = page
+        self._port_file = last
         self._opening = asyncio.Lock()
         self._entered = AsyncExitStack()
         self._dashboard: Dashboard | None = None
-        self._clearing: asyncio.TimerHandle | None = None
+        self._expiry_timer: asyncio.TimerHandle | None = None
 
     async def open(self) -> DashboardView:
         """Return a single-use login URL. Raises ConfigError if the port is unavailable."""
@@ -38,30 +38,30 @@ class DashboardPort:
             if self._dashboard is None:
                 from meshnode.control.web.dashboard import serve_dashboard
 
-                served = serve_dashboard(self._operations, self._port, last=_port_in(self._last))
+                served = serve_dashboard(self._operations, self._port, last=_read_port(self._port_file))
                 self._dashboard = await self._entered.enter_async_context(served)
                 with suppress(OSError):  # the dashboard must open even if the disk is full
-                    write_private(self._last, f"{self._dashboard.port}\n".encode())
-        if self._clearing is not None:
-            self._clearing.cancel()
-        view, lives_s = self._dashboard.grant_access()
-        self._clearing = asyncio.get_running_loop().call_later(lives_s, self.clear)
+                    write_private(self._port_file, f"{self._dashboard.port}\n".encode())
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        view, lifetime_s = self._dashboard.grant_access()
+        self._expiry_timer = asyncio.get_running_loop().call_later(lifetime_s, self.clear)
         return view
 
     async def close(self) -> None:
         """Stop serving and disconnect open pages."""
-        if self._clearing is not None:
-            self._clearing.cancel()
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
         self.clear()
         await self._entered.aclose()
 
     def clear(self) -> None:
         """Delete the login file, including one left by a killed node."""
         with suppress(OSError):
-            self._page.unlink(missing_ok=True)
+            self._login_file.unlink(missing_ok=True)
 
 
-def _port_in(path: Path) -> int:
+def _read_port(path: Path) -> int:
     """Return the recorded port, or 0 if it is missing or invalid."""
     try:
         port = int(path.read_text(encoding="ascii"))

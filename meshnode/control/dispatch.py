@@ -31,6 +31,7 @@ def dispatch(route: Route, node: Operations, request: requests.Arguments) -> Any
 
 
 def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
+    """Clamp a request's waiting time and page size in place. Raises UsageError for what cannot be clamped."""
     match route.name:
         case "wait" | "invited" | "nearby":
             arguments["timeout_s"] = min(arguments["timeout_s"], requests.WAIT_SLICE_S)

@@ -45,7 +45,7 @@ async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Ev
         yield
     finally:
         stopping.set()
-        server.leave()
+        server.request_shutdown()
         await task
 
 
@@ -84,16 +84,16 @@ class _Server(uvicorn.Server):
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
         self.ready = asyncio.Event()
-        self._leaving = asyncio.Event()
+        self._shutdown_requested = asyncio.Event()
 
-    def leave(self) -> None:
+    def request_shutdown(self) -> None:
         """Begin shutdown immediately."""
         self.should_exit = True
-        self._leaving.set()
+        self._shutdown_requested.set()
 
     async def main_loop(self) -> None:
         while not await self.on_tick(0):  # a counter of 0 refreshes the `Date` header
-            await ChangeNotifier.wait(self._leaving, TICK_S)
+            await ChangeNotifier.wait(self._shutdown_requested, TICK_S)
 
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
         self.config.load()
@@ -116,12 +116,12 @@ class _Server(uvicorn.Server):
         connections = [each for each in state.connections if isinstance(each, LimitedConnection)]
         for each in connections:
             each.shutdown()
-        left = {asyncio.ensure_future(each.lost.wait()) for each in connections} | state.tasks
-        if left:
-            _, left = await asyncio.wait(left, timeout=SHUTDOWN_S)
+        unfinished = {asyncio.ensure_future(each.lost.wait()) for each in connections} | state.tasks
+        if unfinished:
+            _, unfinished = await asyncio.wait(unfinished, timeout=SHUTDOWN_S)
         for each in [each for each in connections if each in state.connections]:
             each.give_up()
-        for task in left:
+        for task in unfinished:
             task.cancel()
-        if left:
-            await asyncio.wait(left, timeout=SHUTDOWN_S)
+        if unfinished:
+            await asyncio.wait(unfinished, timeout=SHUTDOWN_S)

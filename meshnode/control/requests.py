@@ -82,13 +82,15 @@ def request_struct(operation: Operation) -> type[Arguments]:
 
 def request_body(operation: Operation, *args: Any, **kwargs: Any) -> bytes:
     """Encode the arguments of a call, omitting those that are None, or unset where None is a value."""
-    bound = inspect.signature(operation.declaration).bind(None, *args, **kwargs)
+    bound = inspect.signature(operation.declaration).bind(None, *args, **kwargs)  # None stands for `self`
     bound.apply_defaults()
-    absent = {name: each.default for name, each in bound.signature.parameters.items() if each.default is msgspec.UNSET}
-    fields = {
-        _FIELD_NAMES.get(name, name): each for name, each in bound.arguments.items() if each is not absent.get(name)
-    }
-    return to_json({name: _json_value(value) for name, value in fields.items()}).encode()
+    fields = {}
+    for name, value in bound.arguments.items():
+        accepts_null = bound.signature.parameters[name].default is msgspec.UNSET
+        is_omitted = value is (msgspec.UNSET if accepts_null else None)
+        if not is_omitted:
+            fields[_FIELD_NAMES.get(name, name)] = _json_value(value)
+    return to_json(fields).encode()
 
 
 @cache  # operations that share a schema must share its class

@@ -101,16 +101,16 @@ class ControlServer:
         """
         address = control_address(self._home)
         exchange = await Exchange.open(address) if address is not None else None
-        if exchange is None:
+        if address is None or exchange is None:
             return
         try:
             async with asyncio.timeout(ANSWER_S):
-                answers = address is None or address.path is not None or await exchange.ask(PING.path, b"") == 200
+                is_running = address.path is not None or await exchange.ask(PING.path, b"") == 200
         except (MeshError, TimeoutError):
-            answers = False
+            is_running = False
         finally:
             await exchange.close()
-        if answers:
+        if is_running:
             raise BusyError(f"a control server is already running for {self._home.path}; stop it first")
 
 

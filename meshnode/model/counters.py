@@ -52,6 +52,11 @@ class Histogram:
         self._counts[bisect_left(self.bounds, value)] += 1
         self._sum += value
 
+    @property
+    def count(self) -> int:
+        """The number of measurements."""
+        return sum(self._counts)
+
     def read(self) -> tuple[list[int], float]:
         """Return the cumulative bucket counts, ending with the total count, and the sum of all measurements."""
         return list(accumulate(self._counts[:])), self._sum

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from meshnode.bench.baseline import Baseline
-from meshnode.bench.durability import fsyncs, wal_sequence
 from meshnode.bench.plan import FULL, QUICK
 from meshnode.bench.plot import svg
 from meshnode.bench.report import as_object, head, lines, number
@@ -29,9 +28,11 @@ from meshnode.bench.results import (
     Machine,
     Start,
     Window,
+    fsyncs,
     median_result,
     percentile,
     ratios,
+    wal_sequence,
 )
 from meshnode.bench.two_nodes import windows
 

@@ -63,7 +63,7 @@ class Attached(TableAccess):
         self._home = home
         self._file = DatabaseFile(database)
         self._timeout_s = patience_s
-        self._wait_shown = shown
+        self._wait_for_copy = shown
         self._entered = self._detached = False
         self._lock: HomeLock | None = None
         self._storage: Storage | None = None
@@ -129,12 +129,12 @@ class Attached(TableAccess):
     @property
     def connected(self) -> bool:
         """Whether the node is reachable. While it is not, reads still work and the app keeps reconnecting."""
-        return self._running.client is not None
+        return self._active_follower.client is not None
 
     @property
     def current(self) -> bool:
         """Whether the node is reachable and the copy is up to date as far as is known."""
-        return self._running.current
+        return self._active_follower.current
 
     async def caught_up(self, *, timeout_s: float | None = 60.0) -> None:
         """Wait until the copy is up to date with the node.
@@ -142,11 +142,11 @@ class Attached(TableAccess):
         Raises BusyError after `timeout_s` seconds (None waits forever), or TransportError if the node is down for
         `patience_s` seconds.
         """
-        await self._until(lambda: self._running.current, timeout_s)
+        await self._wait_until(lambda: self._active_follower.current, timeout_s)
 
     async def peers(self) -> list[PeerView]:
         """Return the other members, connected or not."""
-        return await (await self._node()).peers()
+        return await (await self._client()).peers()
 
     # --- tables
 
@@ -174,7 +174,7 @@ class Attached(TableAccess):
     ) -> TableView:
         """Register a table on the node, creating it if needed, and wait until it appears in the copy."""
         name = self._checked_name(table)
-        client = await self._node()
+        client = await self._client()
         view = await client.add_table(
             table_text(self.schema, name),
             key,
@@ -191,23 +191,23 @@ class Attached(TableAccess):
     ) -> TableView:
         """Add columns or merge rules to a table on the node, and wait until the columns appear in the copy."""
         name = self._checked_name(table)
-        view = await (await self._node()).alter_table(
+        view = await (await self._client()).alter_table(
             table_text(self.schema, name), add_columns=add_columns, merge=merge
         )
         return await self._await_copy(name, view)
 
     async def _set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
-        await self._running.set_indexes(name, indexes)
+        await self._active_follower.set_indexes(name, indexes)
 
     async def _await_copy(self, name: str, original: TableView) -> TableView:
         """Wait until the copy of a table has all its columns, and describe it."""
         wanted = {column.name for column in original.columns}
 
         def arrived() -> bool:
-            shapes = (each for each in self._running.at.shapes if each.name == name)
+            shapes = (each for each in self._active_follower.at.shapes if each.name == name)
             return any(wanted <= {*shape.aliases, *(column.name for column in shape.columns)} for shape in shapes)
 
-        await self._until(arrived, self._timeout_s)
+        await self._wait_until(arrived, self._timeout_s)
         return next(view for view in await self.tables() if view.table == name)
 
     async def export_table(
@@ -215,7 +215,7 @@ class Attached(TableAccess):
     ) -> AsyncIterator[TableExport]:
         """Write one of the schema's tables to a file, as `Node.export_table` does."""
         name = table_text(self.schema, self._checked_name(table))
-        async for step in (await self._node()).export_table(name, file, format=format, force=force):
+        async for step in (await self._client()).export_table(name, file, format=format, force=force):
             yield step
 
     async def import_table(
@@ -223,9 +223,9 @@ class Attached(TableAccess):
     ) -> AsyncIterator[TableImport]:
         """Import a file as `Node.import_table` does. With `shown`, the result comes once the rows are in the copy."""
         self.refuse_in_transaction()
-        client = await self._node()
+        client = await self._client()
         async for step in client.import_table(table_text(self.schema, self._checked_name(table)), file, options):
-            if step.done and self._wait_shown and not options.dry_run:
+            if step.done and self._wait_for_copy and not options.dry_run:
                 await self.write_rows([])  # waits until the copy has reached the node's position
             yield step
 
@@ -238,18 +238,18 @@ class Attached(TableAccess):
         """
         self.refuse_in_transaction()
 
-        def asked(tx: Tx) -> tuple[list[RowWrite], int]:
+        def prepare(tx: Tx) -> tuple[list[RowWrite], int]:
             rows: list[RowWrite] = []
             for each in writes:
                 rows += self._to_row_writes(tx, each, rows)
             check_patches(tx, SCHEMA, writes)
             return rows, queries.last_change(tx)
 
-        rows, seq = await self.storage.read(asked)
-        written = await (await self._node()).write_schema(self.schema, rows)
-        if self._wait_shown:
+        rows, seq = await self.storage.read(prepare)
+        written = await (await self._client()).write_schema(self.schema, rows)
+        if self._wait_for_copy:
             with suppress(MeshError):  # the write has succeeded regardless
-                await self._until(lambda: self._running.shows(written), None)
+                await self._wait_until(lambda: self._active_follower.shows(written), None)
         return msgspec.structs.replace(written.receipt, seq=seq)
 
     def refuse_ended(self) -> None:
@@ -262,14 +262,14 @@ class Attached(TableAccess):
         self, file: str | Path, *, name: str | None = None
     ) -> AsyncIterator[AttachmentProgress]:
         """Copy a file into the node's blob store, as `Node.import_attachment` does."""
-        async for step in (await self._node()).import_attachment(file, name=name):
+        async for step in (await self._client()).import_attachment(file, name=name):
             yield step
 
     async def read_attachment(
         self, attachment: Attachment, *, offset: int = 0, timeout_s: float = ATTACHMENT_WAIT_S
     ) -> AsyncIterator[bytes]:
         """Yield an attachment's content, as `Node.read_attachment` does."""
-        async for data in (await self._node()).read_attachment(attachment, offset=offset, timeout_s=timeout_s):
+        async for data in (await self._client()).read_attachment(attachment, offset=offset, timeout_s=timeout_s):
             offset += len(data)
             yield data
         if offset != attachment.size:
@@ -282,7 +282,7 @@ class Attached(TableAccess):
     ) -> RowHistory:
         """Return who changed a row and when, as `Node.history` does."""
         key = await self._key_columns(table, key)
-        return await (await self._node()).history(self._qualified(table), key, before=before, limit=limit)
+        return await (await self._client()).history(self._qualified(table), key, before=before, limit=limit)
 
     async def find_rows(
         self,
@@ -298,7 +298,7 @@ class Attached(TableAccess):
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         """Yield pages of a table's current or past rows, as `Node.find_rows` does."""
-        async for page in (await self._node()).find_rows(
+        async for page in (await self._client()).find_rows(
             self._qualified(table),
             where=where,
             params=params,
@@ -318,7 +318,7 @@ class Attached(TableAccess):
     async def preview_revert(self, table: str, key: Key = None, *, to_ms: int, by: str | None = None) -> RevertReport:
         """Return what `revert` would change, without writing."""
         key = None if key is None else await self._key_columns(table, key)
-        return await (await self._node()).preview_revert(self._qualified(table), key, to_ms=to_ms, by=by)
+        return await (await self._client()).preview_revert(self._qualified(table), key, to_ms=to_ms, by=by)
 
     async def revert(
         self, table: str, key: Key = None, *, to_ms: int, by: str | None = None, previewed: int | None = None
@@ -326,13 +326,16 @@ class Attached(TableAccess):
         """Revert a row or a table as `Node.revert` does, and return once the copy shows the result."""
         self.refuse_in_transaction()
         key = None if key is None else await self._key_columns(table, key)
-        report = await (await self._node()).revert(self._qualified(table), key, to_ms=to_ms, by=by, previewed=previewed)
+        report = await (await self._client()).revert(
+            self._qualified(table), key, to_ms=to_ms, by=by, previewed=previewed
+        )
         await self.write_rows([])  # its answer says how far the copy must catch up
         return report
 
     # --- internals
 
     async def _key_columns(self, table: str, key: Key) -> Values:
+        """Return a key as a mapping of column names to values. The caller may give only a single column's value."""
         name, stored = self._checked_name(table), stored_key(table, key)
         if isinstance(stored, Mapping):
             return dict(stored)
@@ -342,34 +345,37 @@ class Attached(TableAccess):
         return table_text(self.schema, self._checked_name(table))
 
     @property
-    def _running(self) -> ProjectionFollower:
+    def _active_follower(self) -> ProjectionFollower:
         if self._follower is None:
             raise ClosedError("this app is not attached; use `async with attach(…) as app:`")
         return self._follower
 
-    async def _node(self) -> ControlClient:
+    async def _client(self) -> ControlClient:
         """Return the client, waiting if the node is restarting."""
-        await self._until(lambda: self._running.client is not None, self._timeout_s)
-        client = self._running.client
+        await self._wait_until(lambda: self._active_follower.client is not None, self._timeout_s)
+        client = self._active_follower.client
         assert client is not None
         return client
 
-    async def _until(self, holds: Callable[[], bool], timeout_s: float | None) -> None:
+    async def _wait_until(self, holds: Callable[[], bool], timeout_s: float | None) -> None:
         """Wait for a condition. Raises the follower's permanent error, or TransportError if the node stays down."""
         loop, changed = asyncio.get_running_loop(), self.storage.changed
         end = None if timeout_s is None else loop.time() + timeout_s
-        down_since: float | None = None
+        reconnect_deadline: float | None = None
         while True:
             notified = changed.listen()
             if holds():
                 return
-            error = self._running.error
+            error = self._active_follower.error
             if error is not None and is_permanent_error(error):
                 raise error
             now = loop.time()
-            down_since = None if self._running.client is not None else down_since or now
-            deadlines = [each for each in (end, down_since and down_since + self._timeout_s) if each is not None]
-            if down_since is not None and now >= down_since + self._timeout_s:
+            if self._active_follower.client is not None:
+                reconnect_deadline = None
+            elif reconnect_deadline is None:  # the node has just gone down
+                reconnect_deadline = now + self._timeout_s
+            deadlines = [each for each in (end, reconnect_deadline) if each is not None]
+            if reconnect_deadline is not None and now >= reconnect_deadline:
                 raise error or TransportError(not_running_message(self._home))
             if end is not None and now >= end:
                 raise BusyError(f"timed out waiting for {self._file.path}; it is still catching up with the node")

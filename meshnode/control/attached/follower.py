@@ -46,8 +46,11 @@ class ProjectionFollower:
 
     def shows(self, written: WrittenView) -> bool:
         """Return whether a write has reached the copy."""
-        at = self.at
-        return bool(at.epoch) and (at.seq >= written.receipt.seq or (at.epoch != written.epoch and self.current))
+        position = self.at
+        if not position.epoch:  # no full copy has been completed
+            return False
+        node_restarted = position.epoch != written.epoch  # its sequence numbers may then have gone back
+        return position.seq >= written.receipt.seq or (node_restarted and self.current)
 
     async def run(self) -> None:
         """Follow the node, reconnecting as needed, until cancelled."""
@@ -85,7 +88,8 @@ class ProjectionFollower:
         pages = client.project(at.schema, epoch=at.epoch, since=at.seq)
         async with aclosing(pages) as stream:
             async for page in stream:
-                self.rebuilds += page.rows in ("first", "all")
+                if page.rows in ("first", "all"):  # a full copy begins
+                    self.rebuilds += 1
                 applied = await loop.run_in_executor(self._thread, self._projection.apply, page)
                 self.current = applied and page.current
                 self._changed.ring()

@@ -138,23 +138,26 @@ class ErrorLogging:
 def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
     """Return the page's live fragments, including the shell's status badge and navigation."""
 
-    async def around(_web: Web, _query: Query) -> Context:
+    async def shell_variables(_web: Web, _query: Query) -> Context:
         return shell_context(PAGES, page.under or page.name, await web.reads.status(), web.now_ms())
 
     triggers = frozenset({RefreshTrigger.TICK, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS})
-    shell = [Fragment("state", triggers, around), Fragment("nav", triggers, around)]
+    shell = [Fragment("state", triggers, shell_variables), Fragment("nav", triggers, shell_variables)]
 
-    def due(fragment: Fragment) -> LiveFragment:
+    def bind_to_request(fragment: Fragment) -> LiveFragment:
         async def html() -> str:
             context = {"now_ms": web.now_ms(), **await fragment.context(web, query)}
             return web.render(f"fragments/{fragment.name}.html", context)
 
-        return LiveFragment(fragment.name, fragment.triggers, html, (fragment.name, page.name, *sorted(query.items())))
+        cache_key = (fragment.name, page.name, *sorted(query.items()))  # open pages with equal keys share a rendering
+        return LiveFragment(fragment.name, fragment.triggers, html, cache_key)
 
-    return [due(each) for each in (*shell, *page.fragments) if each.is_live(query)]
+    return [bind_to_request(each) for each in (*shell, *page.fragments) if each.is_live(query)]
 
 
 def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
+    """Return the handler that renders a whole page, with the variables of its shell, its fragments and itself."""
+
     async def show(request: Request) -> Response:
         query = _query(request)
         status = await web.reads.status()

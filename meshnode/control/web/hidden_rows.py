@@ -12,4 +12,5 @@ async def hidden_rows(web: Web, table: str) -> dict[str, str]:
     if not (await web.reads.status()).files:
         return {}
     conflicts = await web.operations.conflicts(table, everything=True, limit=CONFLICTS_PER_PAGE)
+    # `detail` says why a row is hidden. A plain conflict between two writes hides nothing from the file.
     return {key_token(each.key): each.detail for each in conflicts if each.detail and each.kind != "write"}

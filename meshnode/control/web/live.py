@@ -56,7 +56,7 @@ class LiveFragment:
     name: str
     triggers: frozenset[RefreshTrigger]
     html: Callable[[], Awaitable[str]]
-    shown: Hashable = None  # cache key: streams with equal keys share a rendering; None disables sharing
+    cache_key: Hashable = None  # streams with equal keys share a rendering; None disables sharing
 
 
 class Rendering(NamedTuple):
@@ -77,7 +77,7 @@ class Hub:
         self._operations = operations
         self._streams = 0
         self._followers: list[asyncio.Task[None]] = []
-        self._drawn: dict[Hashable, Rendering] = {}
+        self._renderings: dict[Hashable, Rendering] = {}
 
     @property
     def full(self) -> bool:
@@ -99,8 +99,8 @@ class Hub:
             self._streams -= 1
             if self._streams == 0:
                 followers, self._followers = self._followers, []
-                work: list[asyncio.Task[Any]] = [*followers, *(each.html for each in self._drawn.values())]
-                self._drawn = {}
+                work: list[asyncio.Task[Any]] = [*followers, *(each.html for each in self._renderings.values())]
+                self._renderings = {}
                 await cancel_and_wait(*work)
 
     async def html(self, fragment: LiveFragment, *, first: bool) -> str | None:
@@ -109,24 +109,17 @@ class Hub:
         A stream's first rendering is always fresh, since its page may reflect a change that fired no trigger.
         """
         now_s = asyncio.get_running_loop().time()
-        state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.triggers)
-        drawn = self._drawn.get(fragment.shown)
-        if (
-            first
-            or fragment.shown is None
-            or drawn is None
-            or drawn.state != state
-            or now_s - drawn.at_s >= MIN_INTERVAL_S
-        ):
-            done = [
-                key for key, each in self._drawn.items() if each.html.done() and now_s - each.at_s >= MIN_INTERVAL_S
-            ]
-            for key in done:
-                del self._drawn[key]
-            drawn = Rendering(state, now_s, asyncio.create_task(_html(fragment), name="meshnode-dashboard"))
-            if fragment.shown is not None:
-                self._drawn[fragment.shown] = drawn
-        return await shielded(drawn.html)
+        trigger_counts = tuple(self.seen[each] for each in RefreshTrigger if each in fragment.triggers)
+        cached = None if first else self._renderings.get(fragment.cache_key)
+        if cached is not None and cached.state == trigger_counts and now_s - cached.at_s < MIN_INTERVAL_S:
+            return await shielded(cached.html)
+        for key, each in list(self._renderings.items()):
+            if each.html.done() and now_s - each.at_s >= MIN_INTERVAL_S:  # too old to be shared again
+                del self._renderings[key]
+        task = asyncio.create_task(_html(fragment), name="meshnode-dashboard")
+        if fragment.cache_key is not None:
+            self._renderings[fragment.cache_key] = Rendering(trigger_counts, now_s, task)
+        return await shielded(task)
 
     def wake(self, source: RefreshTrigger) -> None:
         """Fire a trigger."""
@@ -171,18 +164,18 @@ class Hub:
     async def _follow(self, source: RefreshTrigger, views: AsyncIterator[Any]) -> None:
         """Drain a source continuously, firing its trigger at once and then at most every MIN_INTERVAL_S."""
         loop = asyncio.get_running_loop()
-        later: asyncio.TimerHandle | None = None
-        woke_s = -MIN_INTERVAL_S
+        timer: asyncio.TimerHandle | None = None
+        last_wake_s = -MIN_INTERVAL_S
         try:
             async with aclosing(views):  # type: ignore[type-var]
                 async for _ in views:
-                    if later is not None and later.when() > loop.time():
+                    if timer is not None and timer.when() > loop.time():  # a pending wake-up covers this item too
                         continue
-                    at_s = max(loop.time(), woke_s + MIN_INTERVAL_S)
-                    later, woke_s = loop.call_at(at_s, self.wake, source), at_s
+                    at_s = max(loop.time(), last_wake_s + MIN_INTERVAL_S)
+                    timer, last_wake_s = loop.call_at(at_s, self.wake, source), at_s
         finally:
-            if later is not None:
-                later.cancel()
+            if timer is not None:
+                timer.cancel()
 
 
 class LiveResponse(Response):
@@ -212,12 +205,13 @@ class LiveResponse(Response):
             finally:
                 for each in (gone, stop, streaming):
                     each.cancel()
-                left, *_ = await asyncio.gather(gone, stop, streaming, return_exceptions=True)
-            if left is not None:  # the client is still connected
+                wait_error, *_ = await asyncio.gather(gone, stop, streaming, return_exceptions=True)
+            if wait_error is not None:  # the wait for a disconnect was cancelled, so the client is still there
                 with suppress(TimeoutError):
                     await _send(send, "", more=False)
 
     async def _stream(self, send: Send) -> None:
+        """Send each fragment whose HTML has changed, and heartbeats, until the session ends or the node stops."""
         headers = [(b"content-type", b"text/event-stream; charset=utf-8"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await _send(send, f"retry: {RETRY_MS}\n\n")
@@ -278,6 +272,7 @@ class Throttle:
         return max(min(left, default=HEARTBEAT_S), 0.0)
 
     def _is_triggered(self, fragment: LiveFragment, seen: Mapping[RefreshTrigger, int]) -> bool:
+        """Return whether the fragment is new, or one of its triggers has fired since it was rendered."""
         before = self._seen.get(fragment.name)
         return before is None or any(seen[wake] != before[wake] for wake in fragment.triggers)
 

@@ -14,12 +14,10 @@ from starlette.responses import HTMLResponse, Response
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status
 from meshnode.control.web.doctor_runner import DoctorRunner
-from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.invites import Invites
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
-from meshnode.control.web.sync_progress import SyncProgress
-from meshnode.control.web.throughput import Throughput
+from meshnode.control.web.throughput import EventCounter, SyncProgress, Throughput
 from meshnode.errors import UsageError
 
 FORM_BYTES: Final = 1024 * 1024  # maximum size of a form
@@ -46,21 +44,21 @@ class CachedQuery(Generic[T]):
         self._read = read
         self._now_s = now_s
         self._lock = asyncio.Lock()
-        self._kept: tuple[float, T] | None = None  # (expiry time, result)
+        self._cached: tuple[float, T] | None = None  # (expiry time, result)
 
     async def __call__(self) -> T:
         """Return the cached result, refreshing it if it has expired."""
         async with self._lock:
             began_s = self._now_s()
-            if self._kept is None or began_s >= self._kept[0]:
+            if self._cached is None or began_s >= self._cached[0]:
                 found = await self._read()
                 took_s = self._now_s() - began_s
-                self._kept = (began_s + max(FRESH_S, SHARE * took_s), found)
-            return self._kept[1]
+                self._cached = (began_s + max(FRESH_S, SHARE * took_s), found)
+            return self._cached[1]
 
     def invalidate(self) -> None:
         """Discard the cached result."""
-        self._kept = None
+        self._cached = None
 
 
 class SharedReads:
@@ -78,7 +76,7 @@ class SharedReads:
         self._throughput = Throughput()
         self._arrivals = EventCounter()
 
-    def came(self, newest: int) -> int:
+    def recent_event_count(self, newest: int) -> int:
         """Return how many events arrived recently, given the newest log position."""
         return self._arrivals.look(newest, self._now_s())
 

@@ -15,7 +15,7 @@ from meshnode.control.web.assets import Assets
 from meshnode.control.web.display import texts
 from meshnode.model.formatting import transport_text
 
-_OWN: Final = re.compile(r"meshnode (?!join\b|pair\b|demo\b|--home\b)")
+_LOCAL_COMMAND: Final = re.compile(r"meshnode (?!join\b|pair\b|demo\b|--home\b)")
 
 
 class Renderer:
@@ -57,7 +57,7 @@ class Renderer:
 def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
     """Format a message as one truncated line, with backquoted text as code and `--home` added to commands."""
     parts = texts.shown(text, most).split("`")
-    if len(parts) % 2 == 0:
+    if len(parts) % 2 == 0:  # a backquote is unmatched, perhaps because of the truncation
         return escape("`".join(parts))
     return Markup("").join(
         Markup("<code>{}</code>").format(command(part, home)) if at % 2 else escape(part)
@@ -67,7 +67,7 @@ def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> 
 
 def command(text: str, home: str) -> str:
     """Add `--home` to a command for this node. Commands such as `join` run on another device and are unchanged."""
-    named = _OWN.match(text)
+    named = _LOCAL_COMMAND.match(text)
     return f"meshnode --home {texts.shown(shlex.quote(home), 400)} {text[named.end() :]}" if home and named else text
 
 

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from meshnode.api.views.common import TableView
-from meshnode.control.web.display.local_time import parse_local_time
-from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.texts import parse_local_time, shown
 from meshnode.control.web.page_context import Query
 from meshnode.errors import UsageError
 from meshnode.store.tables.definition import quote

@@ -29,44 +29,45 @@ class SessionStore:
     def ticket(self) -> str:
         """Issue a ticket."""
         text = self._secret()
-        _keep(self._tickets, _digest(text), self._now() + TICKET_S, TICKETS)
+        _store(self._tickets, _digest(text), self._now() + TICKET_S, TICKETS)
         return text
 
     def redeem(self, ticket: str) -> str | None:
         """Consume a ticket and return a new session, or None if the ticket is invalid."""
-        held = self._held(self._tickets, ticket)
+        held = self._find_digest(self._tickets, ticket)
         if held is None:
             return None
         del self._tickets[held]
         session = self._secret()
-        _keep(self._sessions, _digest(session), self._now() + SESSION_IDLE_S, SESSIONS)
+        _store(self._sessions, _digest(session), self._now() + SESSION_IDLE_S, SESSIONS)
         return session
 
     def renew(self, session: str) -> bool:
         """Return whether a session is valid, and renew it if so."""
-        held = self._held(self._sessions, session)
+        held = self._find_digest(self._sessions, session)
         if held is None:
             return False
-        del self._sessions[held]
-        _keep(self._sessions, held, self._now() + SESSION_IDLE_S, SESSIONS)
+        del self._sessions[held]  # storing it again makes it the most recently used
+        _store(self._sessions, held, self._now() + SESSION_IDLE_S, SESSIONS)
         return True
 
-    def _held(self, kept: dict[bytes, float], text: str) -> bytes | None:
+    def _find_digest(self, expiries: dict[bytes, float], text: str) -> bytes | None:
+        """Drop the expired entries, and return the digest of the secret `text` if it is among the rest."""
         now = self._now()
-        for digest in [digest for digest, ends in kept.items() if ends <= now]:
-            del kept[digest]
+        for digest in [digest for digest, ends in expiries.items() if ends <= now]:
+            del expiries[digest]
         given, found = _digest(text), None
-        for digest in kept:  # no early exit, so that timing reveals nothing
+        for digest in expiries:  # no early exit, so that timing reveals nothing
             if hmac.compare_digest(digest, given):
                 found = digest
         return found
 
 
-def _keep(kept: dict[bytes, float], digest: bytes, ends: float, most: int) -> None:
+def _store(expiries: dict[bytes, float], digest: bytes, ends: float, most: int) -> None:
     """Store a secret's digest with its expiry, and drop the oldest entries beyond `most`."""
-    kept[digest] = ends
-    while len(kept) > most:
-        del kept[next(iter(kept))]
+    expiries[digest] = ends
+    while len(expiries) > most:
+        del expiries[next(iter(expiries))]
 
 
 def _digest(text: str) -> bytes:

@@ -15,8 +15,8 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.pages.events import EVENTS
+from meshnode.control.web.throughput import EventCounter
 
 FLOOD, BATCH = 3000, 250  # total changes, changes per batch
 NODES_PER_EVENT = 80  # DOM nodes: cells, chips and text

@@ -17,8 +17,7 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.control.web.display.local_time import exact_time, parse_local_time
-from meshnode.control.web.display.texts import absolute
+from meshnode.control.web.display.texts import absolute, exact_time, parse_local_time
 from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, display_value, key_of, key_token
 from meshnode.control.web.pages.rows import ROWS
 from meshnode.errors import UsageError

@@ -179,6 +179,7 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, traffic: Rate, ring: b
     length = math.hypot(spot.x - x, spot.y - y) or 1.0
     dx, dy = (spot.x - x) / length, (spot.y - y) / length
     start_gap, end_gap = (30.0, 7.0) if ring else (40.0, 27.0)
+    has_arrow = peer.linked and peer.opened_by_us is not None and not ring
     has_traffic = peer.linked and traffic.any
     directions = (("out", "↑", traffic.sent), ("in", "↓", traffic.received))
     ways = [way for way, _, number in directions if number >= 1.0]
@@ -187,17 +188,17 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, traffic: Rate, ring: b
     side = 1.0 if dx >= 0 else -1.0  # put the rate above the line, or to the right of a steep one
     label_offset = 12.0 + 34.0 * abs(dy)
     return Edge(
-        _round(x + dx * start_gap),
-        _round(y + dy * start_gap),
-        _round(spot.x - dx * end_gap),
-        _round(spot.y - dy * end_gap),
-        spot.kind,
-        _thickness(traffic, ring) if has_traffic else THIN,
-        ("both" if len(ways) == 2 else ways[0]) if has_traffic else "",
-        "" if not peer.linked or peer.opened_by_us is None or ring else _arrow(x, y, dx, dy, length - 40.0, peer),
-        tuple(rates) if has_traffic and not ring else (),
-        _round(x + dx * middle + side * dy * label_offset),
-        _round(y + dy * middle - side * dx * label_offset),
+        x1=_round(x + dx * start_gap),
+        y1=_round(y + dy * start_gap),
+        x2=_round(spot.x - dx * end_gap),
+        y2=_round(spot.y - dy * end_gap),
+        kind=spot.kind,
+        width=_thickness(traffic, ring) if has_traffic else THIN,
+        flow=("both" if len(ways) == 2 else ways[0]) if has_traffic else "",
+        arrow=_arrow(x, y, dx, dy, length - 40.0, peer) if has_arrow else "",
+        rates=tuple(rates) if has_traffic and not ring else (),
+        rate_x=_round(x + dx * middle + side * dy * label_offset),
+        rate_y=_round(y + dy * middle - side * dx * label_offset),
     )
 
 
@@ -207,7 +208,10 @@ def _thickness(traffic: Rate, ring: bool) -> float:
 
 
 def _arrow(x: float, y: float, dx: float, dy: float, at: float, peer: PeerView) -> str:
-    """Return a triangle near the member that points to the dialed side."""
+    """Return the SVG points of an arrowhead that points to the side that was dialed.
+
+    It lies `at` pixels from (`x`, `y`), along the unit vector (`dx`, `dy`) that leads to the peer.
+    """
     way = 1.0 if peer.opened_by_us else -1.0
     px, py = x + dx * at, y + dy * at
     tip = (px + dx * 6 * way, py + dy * 6 * way)

@@ -1,4 +1,4 @@
-"""Formatting of text, times and sizes for the dashboard.
+"""Formatting of text, times and sizes for the dashboard, and parsing of the times that it shows.
 
 Templates always escape markup. These functions also expose control and bidirectional characters, which could still
 mislead a reader. They are pure except for the local time zone.
@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import datetime
 import re
+from contextlib import suppress
 from typing import Final
+
+from meshnode.api.times import parse_time
 
 SHOWN: Final = 80  # characters of a value in a table or a line
 _CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
@@ -17,6 +20,7 @@ _HUES: Final = 12
 _BYTES: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _SPANS: Final = (("day", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 _LATEST_MS: Final = 253_402_300_799_999  # the end of year 9999, the limit of `datetime`
+_ZONE: Final = re.compile(r" UTC(?:([+-])([0-9]{1,2})(?::([0-9]{2}))?)?$")  # as `zone` writes it
 
 
 def shown(value: object, most: int = SHOWN) -> str:
@@ -142,3 +146,18 @@ def asked(what: str, members: int, linked: int) -> str:
 def _escape(found: re.Match[str]) -> str:
     code = ord(found[0])
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
+
+
+def exact_time(ms: int) -> str:
+    """Format a local time with milliseconds, so that `parse_local_time` returns the same value."""
+    text = absolute(ms)
+    return text.replace(" UTC", f".{ms % 1000:03} UTC")
+
+
+def parse_local_time(text: str, now_ms: int) -> int:
+    """Parse like `parse_time`, but read a time without an offset as local, and accept a time copied from a page."""
+    text = _ZONE.sub(lambda zone: f"{zone[1] or '+'}{int(zone[2] or 0):02}:{zone[3] or '00'}", text.strip())
+    if "-" in text:  # digits alone can be milliseconds
+        with suppress(ValueError, OverflowError, OSError):  # `parse_time` reads or reports anything else
+            text = datetime.datetime.fromisoformat(text).astimezone().isoformat()
+    return parse_time(text, now_ms)

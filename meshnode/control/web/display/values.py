@@ -1,4 +1,4 @@
-"""Formatting of row values, and the encoding of row keys in URLs (profile §5)."""
+"""Formatting of row values and their changes, and the encoding of row keys in URLs (profile §5)."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 from meshnode.api.json_values import parse_json, to_json, validate_values
 from meshnode.api.views.common import ColumnView, TableView, Values
+from meshnode.api.views.history import CellChange
 from meshnode.codec.digest import blake3_256
 from meshnode.control.web.display.texts import count, shown, size, whole
 from meshnode.errors import UsageError
@@ -19,6 +20,7 @@ CUT: Final = 60  # characters of a value in a table, and half as many bytes
 LINES: Final = 5  # lines of a value in a table
 ADDRESS: Final = 3500  # maximum URL length
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
+INSIDE: Final = 4000  # characters of the expanded values of one change together
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +77,11 @@ def _bytes_shown(value: bytes, inside: int, most: int) -> DisplayValue:
     length = size(len(value)) if len(value) >= 1024 else count(len(value), "byte")
     if 2 * len(value) <= most:
         return DisplayValue("bytes", value.hex(), length)
-    more = "\n".join(_dumped(value[: inside // 3]))
+    more = "\n".join(_hex_dump(value[: inside // 3]))
     return DisplayValue("bytes", f"{value[: most // 2].hex()}…", length, more, len(value) <= inside // 3)
 
 
-def _dumped(data: bytes) -> list[str]:
+def _hex_dump(data: bytes) -> list[str]:
     return [data[at : at + 16].hex(" ") for at in range(0, len(data), 16)]
 
 
@@ -109,10 +111,10 @@ def key_of(token: str) -> Values:
 
 def parse_typed_key(table: TableView, typed: Mapping[str, str]) -> Values:
     """Parse a key from the form fields `k0`, `k1` and so on. Raises UsageError."""
-    return {column.name: _typed(typed.get(f"k{at}", ""), column) for at, column in enumerate(table.key)}
+    return {column.name: _parse_key_field(typed.get(f"k{at}", ""), column) for at, column in enumerate(table.key)}
 
 
-def _typed(text: str, column: ColumnView) -> int | str | bytes:
+def _parse_key_field(text: str, column: ColumnView) -> int | str | bytes:
     kind = column.type.upper()
     if "INT" in kind:
         if not _INTEGER.fullmatch(text.strip()):
@@ -135,3 +137,21 @@ def address(path: str, **query: str) -> str:
 def element_id(*parts: str) -> str:
     """Return a stable HTML id derived from `parts`."""
     return blake3_256("\0".join(parts).encode("utf-8", "replace")).hex()[:16]
+
+
+@dataclass(frozen=True, slots=True)
+class DisplayChange:
+    """A column's values before and after a change."""
+
+    column: str
+    old: DisplayValue
+    new: DisplayValue
+
+
+def display_changes(changes: Sequence[CellChange]) -> list[DisplayChange]:
+    """Format the changed cells of one row."""
+    room = INSIDE // max(len(changes), 1)
+    return [
+        DisplayChange(shown(each.column, 40), display_value(each.old, room), display_value(each.new, room))
+        for each in changes
+    ]

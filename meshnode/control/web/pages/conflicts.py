@@ -25,6 +25,7 @@ PATH: Final = "/conflicts"
 
 
 async def _cards(web: Web, query: Query) -> Context:
+    """Return the template variables for one page of cards. Conflicts with one cause share a `group` and a card."""
     everything = query.get("show") == "all"
     table = query.get("table") or None
     missing = ""
@@ -53,7 +54,7 @@ async def _cards(web: Web, query: Query) -> Context:
 
 
 def _authors(conflicts: Sequence[ConflictView]) -> dict[str, str]:
-    """Return the name of each device that wrote a side, by site, with its short id if the name does not tell."""
+    """Return a label for each device that wrote a side, by site. A missing or shared name gets the short id too."""
     names = {side.site: side.name for each in conflicts for side in (each.ours, each.theirs)}
     uses = Counter(names.values())
     return {site: name if name and uses[name] == 1 else f"{site[:8]} {name}" for site, name in sorted(names.items())}
@@ -71,11 +72,12 @@ async def _resolve(web: Web, request: Request, form: Form) -> Response:
     return _report(web, request, receipts)
 
 
-async def _leave(web: Web, request: Request, form: Form) -> Response:
+async def _dismiss(web: Web, request: Request, form: Form) -> Response:
     return _report(web, request, await web.operations.settle_conflicts(form.get("id", "").split(), choice="dismiss"))
 
 
 def _typed_value(form: Form) -> Value:
+    """Return the text or number that the user entered in place of either side, or UNSET if there is none."""
     if "text" in form:  # browsers change line endings, so the form says which the value had
         return form["text"].replace("\r\n", "\n").replace("\n", "\r\n" if form.get("crlf") else "\n")
     if "number" not in form:
@@ -90,15 +92,16 @@ def _typed_value(form: Form) -> Value:
 
 
 def _report(web: Web, request: Request, receipts: Sequence[SettleReceipt]) -> Response:
-    left = [each for each in receipts if not each.settled]
-    if len(receipts) == 1 and left:
-        raise UsageError(f"nothing was changed: {left[0].text}")
+    """Tell the user the outcome: in detail for one card, and as counts for several."""
+    still_open = [each for each in receipts if not each.settled]
+    if len(receipts) == 1 and still_open:
+        raise UsageError(f"nothing was changed: {still_open[0].text}")
     if len(receipts) == 1:
         return _respond(web, request, f"{receipts[0].title}. You chose: {receipts[0].text}.")
-    text = f"{pluralize(len(receipts) - len(left), 'decision')} made."
-    if left:
-        text += f" {len(left):,} left open, such as {left[0].title} ({left[0].text})."
-    return _respond(web, request, text, "info" if left else "good")
+    text = f"{pluralize(len(receipts) - len(still_open), 'decision')} made."
+    if still_open:
+        text += f" {len(still_open):,} left open, such as {still_open[0].title} ({still_open[0].text})."
+    return _respond(web, request, text, "info" if still_open else "good")
 
 
 def _respond(web: Web, request: Request, text: str, kind: str = "good") -> Response:
@@ -112,7 +115,7 @@ PAGE: Final = Page(
     "Conflicts",
     "c",
     fragments=(Fragment("conflicts", frozenset({RefreshTrigger.CONFLICTS, RefreshTrigger.COARSE}), _cards),),
-    actions={"resolve": _resolve, "leave": _leave},
+    actions={"resolve": _resolve, "leave": _dismiss},
     count=lambda status: status.conflicts.certain + status.conflicts.possible,
     urgent=True,
 )

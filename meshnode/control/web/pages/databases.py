@@ -49,15 +49,16 @@ async def _databases(web: Web, _query: Query) -> Context:
 
 def _displayed(file: AdoptedFileView, tables: dict[str, TableView]) -> DisplayedFile:
     names = {name: table_text(file.schema, name) for name in file.tables}
-    waits_for_others = file.state == VERSIONS_DIFFER and not file.versions_here
+    only_others_must_upgrade = file.state == VERSIONS_DIFFER and not file.versions_here
+    question = (file.database, file.question, [each.column for each in file.suspects])
     return DisplayedFile(
-        file,
-        PurePath(file.database).name,
-        element_id(file.database),
-        State("idle", file.state) if waits_for_others else badge_of(file.state),
-        without_instructions(file.problem) if file.question else file.problem,
-        element_id(repr((file.database, file.question, [each.column for each in file.suspects]))),
-        [(name, tables.get(table), address("/tables/rows", table=table)) for name, table in names.items()],
+        view=file,
+        name=PurePath(file.database).name,
+        mark=element_id(file.database),
+        badge=State("idle", file.state) if only_others_must_upgrade else badge_of(file.state),
+        reason=without_instructions(file.problem) if file.question else file.problem,  # a form asks instead
+        question_mark=element_id(repr(question)),  # live updates replace the form only if this HTML id changes
+        tables=[(name, tables.get(table), address("/tables/rows", table=table)) for name, table in names.items()],
     )
 
 
@@ -95,6 +96,7 @@ async def _release(web: Web, request: Request, form: Form) -> Response:
 
 
 def _options(fields: Query) -> dict[str, Any]:
+    """Convert form fields to arguments of `adopt_file`. A profile is a shipped one's name, or a path."""
     profile = fields.get("profile", "").strip()
     is_path = os.sep in profile or profile.endswith(".toml")
     local = [*(name.strip() for name in fields.get("local", "").split(",")), fields.get("local-table", "")]

@@ -23,7 +23,7 @@ EVENTS: Final = 100  # per page, which also bounds the size of the DOM
 INSIDE: Final = 24_000  # characters shown of an event's bytes and of each value; the download is complete
 SEARCH_PAGES: Final = 64  # most log pages to search for an event id
 CHOICES: Final = 200  # tables and sites to choose from
-_BEYOND: Final = 2**63 - 1  # above every position
+_END_OF_LOG: Final = 2**63 - 1  # above every position
 _FILTERS: Final = ("table", "site", "verdict")
 
 
@@ -32,7 +32,7 @@ def _event_query(query: Query) -> EventQuery:
     return EventQuery(table=table, site=site, verdict=verdict)
 
 
-def _filtered(query: Query) -> dict[str, str]:
+def _active_filters(query: Query) -> dict[str, str]:
     return {name: query[name] for name in _FILTERS if query.get(name)}
 
 
@@ -52,16 +52,18 @@ async def _read(web: Web, query: Query) -> EventPage:
         found = await web.operations.events(_event_query(query), after=above, limit=EVENTS)
         older = found.events[0].position if found.events else above + 1
         return EventPage(events=found.events[::-1], position=older, more=above > 0)
-    return await web.operations.events(_event_query(query), before=_BEYOND if upto is None else upto + 1, limit=EVENTS)
+    return await web.operations.events(
+        _event_query(query), before=_END_OF_LOG if upto is None else upto + 1, limit=EVENTS
+    )
 
 
 async def _events(web: Web, query: Query) -> Context:
     """Return a page of the log with its links. It follows new events, unless the address names a position."""
     found = await _read(web, query)
-    labels, filters = SiteLabels(await web.reads.status()), _filtered(query)
+    labels, filters = SiteLabels(await web.reads.status()), _active_filters(query)
     live = _position(query, "above") is None and _position(query, "upto") is None
     newest = found.events[0].position if found.events else 0
-    arrived = web.reads.came(newest) if live and not filters else 0
+    arrived = web.reads.recent_event_count(newest) if live and not filters else 0
     return {
         "events": [_line(each, labels) for each in found.events],
         "live": live,
@@ -79,6 +81,7 @@ async def _events(web: Web, query: Query) -> Context:
 
 
 def _line(event: EventView, labels: SiteLabels) -> tuple[object, ...]:
+    """Return an event's table row: the event without internal columns, its author, its key as text, and its URL."""
     key = ", ".join(display_value(each, most=32).text for each in without_internal(event.key or {}).values())
     event = replace(event, columns=[name for name in event.columns if not is_internal(name)])
     return event, labels.of(event.site), key, address("/events/one", position=str(event.position))
@@ -89,11 +92,12 @@ async def _newer(web: Web, query: Query) -> Context:
     top = _position(query, "upto")
     if top is None:
         return {"newer_than": 0}
-    found = await web.operations.events(_event_query(query), before=_BEYOND, limit=1)
+    found = await web.operations.events(_event_query(query), before=_END_OF_LOG, limit=1)
     return {"newer_than": max(found.events[0].position - top, 0) if found.events else 0}
 
 
 async def _choices(web: Web, query: Query) -> Context:
+    """Return the options of the table, device and verdict filters. Missing tables with held events count too."""
     status = await web.reads.status()
     named = [each.table for each in await web.reads.tables()] + sorted(status.waiting)
     sites = [(each.site, shown(each.name or each.short, 40), each.short) for each in SiteLabels(status).all[:CHOICES]]
@@ -135,7 +139,7 @@ async def event_at(web: Web, query: Query, *, verify: bool = False) -> EventView
 
 async def position_of(web: Web, id_: str, ms: int) -> int:
     """Find an event's log position by id and timestamp, searching from the newest. Raises NotFoundError."""
-    before = _BEYOND
+    before = _END_OF_LOG
     for _ in range(SEARCH_PAGES):
         page = await web.operations.events(EventQuery(since_ms=ms, until_ms=ms), before=before, limit=EVENTS)
         found = next((each.position for each in page.events if each.id == id_), None)
@@ -154,7 +158,7 @@ def written(data: bytes) -> list[tuple[str, DisplayValue]]:
     except MeshError:
         return []
     columns = without_internal(event.columns or {})
-    room = INSIDE * 8 // max(len(columns), 8)
+    room = INSIDE * 8 // max(len(columns), 8)  # more than eight columns share the space of eight
     return [(shown(name, 60), display_value(value, room)) for name, value in columns.items()]
 
 

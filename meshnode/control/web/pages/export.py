@@ -1,4 +1,4 @@
-"""The download of a table's rows, streamed so that its size does not matter."""
+"""Downloads of a table's rows and of attachments, streamed so that their size does not matter."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from meshnode.api.views.table_files import ExportChunk
 from meshnode.control.web.page_context import Web
 from meshnode.control.web.pages.rows import table_named
 from meshnode.control.web.row_selection import selection_of
+from meshnode.errors import UsageError
 from meshnode.features.table_files.formats import MEDIA_TYPES
+from meshnode.model.blobs import Attachment
 
 
 class Download(StreamingResponse):
@@ -46,3 +48,15 @@ async def download_table(web: Web, request: Request) -> Response:
     chunks = web.operations.export_text(table, format=kind, **asdict(selection) if selection else {})
     first = await anext(chunks)  # an unknown table or format gives an error page, not a broken file
     return Download(first, chunks, f"{table}.{kind}", MEDIA_TYPES[kind])
+
+
+async def download_attachment(web: Web, request: Request) -> Response:
+    """Serve an attachment, fetching it if needed. It comes from a member, so the browser must never render it."""
+    attachment = Attachment.parse(request.query_params.get("attachment", ""))
+    if attachment is None:
+        raise UsageError("the URL names no attachment; select it on its row's page")
+    pieces = web.operations.read_attachment(attachment)
+    first = await anext(pieces, b"")  # missing content gives an error page, not a broken file
+    response = Download(first, pieces, attachment.name or "attachment.bin", "application/octet-stream")
+    response.headers["Content-Length"] = str(attachment.size)  # lets the browser show progress and notice a cut
+    return response

@@ -37,7 +37,7 @@ async def _join(web: Web, request: Request, form: Form) -> Response:
     return action_response(web, request, text + backup, kind="info", back=_HOME)
 
 
-async def _asking(web: Web, _query: Query) -> Context:
+async def _join_requests(web: Web, _query: Query) -> Context:
     status = await web.reads.status()
     return {
         "asking": status.asking[:QUESTIONS],
@@ -65,6 +65,7 @@ async def _pairing(web: Web, _query: Query) -> Context:
 
 
 async def _device(web: Web, query: Query) -> Context:
+    """Return the variables of the panel for the device that the URL selects, which are blank if there is none."""
     members = await web.reads.members()
     device = roster.find_member(members, query.get("device", ""))
     return {
@@ -97,7 +98,7 @@ PAGE: Final = Page(
     "Members",
     "d",
     fragments=(
-        Fragment("asking", _TICK, _asking),
+        Fragment("asking", _TICK, _join_requests),
         Fragment("pairing", _TICK, _pairing),
         Fragment("joining", _TICK, _joining),
         Fragment("device", _TICK, _device),

@@ -73,6 +73,8 @@ def line_of(view: NoticeView, status: Status, tables: Container[str] = ()) -> No
 
 
 def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> list[tuple[str, str, bool, int | None]]:
+    """Return the filter links as (label, URL, is selected, count): all kinds, the commonest, and the chosen one."""
+
     def address(kind: str) -> str:
         query = {"show": "all" if everything else "", "kind": kind}
         return f"{PATH}?{urlencode({name: text for name, text in query.items() if text})}"

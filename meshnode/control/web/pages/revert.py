@@ -11,11 +11,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.history import RevertReport
-from meshnode.control.web.display.cell_changes import display_changes
-from meshnode.control.web.display.local_time import parse_local_time
 from meshnode.control.web.display.site_labels import SiteLabels
-from meshnode.control.web.display.texts import count, shown
-from meshnode.control.web.display.values import address, display_value, key_of, key_token
+from meshnode.control.web.display.texts import count, parse_local_time, shown
+from meshnode.control.web.display.values import address, display_changes, display_value, key_of, key_token
 from meshnode.control.web.page_context import Context, Form, Page, Query, Web, action_response
 from meshnode.control.web.pages.rows import table_named
 from meshnode.errors import BusyError, UsageError
@@ -76,6 +74,7 @@ def _summary(report: RevertReport) -> str:
 
 
 def _scope(fields: Query) -> dict[str, Any]:
+    """Return the arguments that say what to revert, from the fields that are filled in. A key arrives as JSON."""
     return {name: key_of(fields[name]) if name == "key" else fields[name] for name in _SCOPE if fields.get(name)}
 
 

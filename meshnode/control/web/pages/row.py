@@ -10,16 +10,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.common import CellView, ClockView, RowExplanation
-from meshnode.control.web.display.cell_changes import display_changes
-from meshnode.control.web.display.local_time import exact_time
 from meshnode.control.web.display.site_labels import SiteLabel, SiteLabels
-from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.texts import exact_time, shown
 from meshnode.control.web.display.values import (
     CLEARED,
     EVICTED,
     UNMATERIALIZED,
     DisplayValue,
     address,
+    display_changes,
     display_value,
     element_id,
     key_of,
@@ -87,21 +86,22 @@ async def _row(web: Web, query: Query) -> Context:
     room = INSIDE // max(len(found.columns), 1)
     return {
         "found": found,
-        "standing": ("warn", "not in the file") if hidden else _standing(found),
+        "standing": ("warn", "not in the file") if hidden else _badge(found),
         "hidden": hidden,
         "keys": [
             (shown(name, 40), display_value(value, INSIDE // 16, PREVIEW))
             for name, value in without_internal(key).items()
         ],
         "cells": [_cell(query, each, labels, room) for each in found.columns if not is_internal(each.name)],
-        "existence": _write(found.existence, labels),
-        "tombstone": _write(found.tombstone, labels),
+        "existence": _authorship(found.existence, labels),
+        "tombstone": _authorship(found.tombstone, labels),
         "conflicts": conflicts[:CONFLICTS],
         "people": labels,
     }
 
 
-def _standing(found: RowExplanation) -> tuple[str, str]:
+def _badge(found: RowExplanation) -> tuple[str, str]:
+    """Return the colour class and label for a row's state. A row is withheld while a constraint refuses it."""
     if found.exists:
         return "good", "visible"
     if found.withheld:
@@ -110,6 +110,7 @@ def _standing(found: RowExplanation) -> tuple[str, str]:
 
 
 def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> DisplayedCell:
+    """Format one column in up to `room` characters, with a link to the full value if it does not fit."""
     value = {"cleared": CLEARED, "unmaterialized": UNMATERIALIZED}.get(cell.state)
     if value is None:
         value = EVICTED if cell.value is msgspec.UNSET else display_value(cell.value, room, PREVIEW)
@@ -117,11 +118,11 @@ def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> Displa
     if value.large and not value.whole:
         href = address("/tables/value", table=query["table"], key=query["key"], column=cell.name)
     return DisplayedCell(
-        shown(cell.name, 60), element_id(cell.name), cell.state, value, _write(cell.clock, labels), href
+        shown(cell.name, 60), element_id(cell.name), cell.state, value, _authorship(cell.clock, labels), href
     )
 
 
-def _write(clock: ClockView | None, labels: SiteLabels) -> Authorship | None:
+def _authorship(clock: ClockView | None, labels: SiteLabels) -> Authorship | None:
     return None if clock is None else Authorship(labels.of(clock.site), *clock.hlc, clock.event)
 
 

@@ -80,7 +80,9 @@ async def _rows(web: Web, query: Query) -> Context:
     selection, problem = None, ""
     try:
         selection = selection_of(table, query, web.now_ms())
-        listing = await (_by_key(web, table, query) if selection is None else _selected(web, table, selection, query))
+        listing = await (
+            _list_by_key(web, table, query) if selection is None else _list_selection(web, table, selection, query)
+        )
     except UsageError as error:  # shown beside the form, so that the user can correct it
         listing, problem = Listing(), str(error)
     shown_columns = table.columns[:COLUMNS]
@@ -107,11 +109,13 @@ def _link(query: Query, **changes: str) -> str:
 
 
 def _heading(name: str, query: Query) -> Heading:
+    """Return a column's heading, whose link sorts by it, or reverses the order if it already does."""
     order = "" if query.get("sort") != name else "descending" if query.get("descending") else "ascending"
     return Heading(shown(name, 40), _link(query, sort=name, descending="1" if order == "ascending" else ""), order)
 
 
-async def _selected(web: Web, table: TableView, selection: RowSelection, query: Query) -> Listing:
+async def _list_selection(web: Web, table: TableView, selection: RowSelection, query: Query) -> Listing:
+    """Return one numbered page of filtered, sorted or past rows. One extra row shows whether another follows."""
     number = number_of(query, PAGES)
     rows: list[RowView] = []
     uncertain: set[int] = set()
@@ -132,7 +136,7 @@ async def _selected(web: Web, table: TableView, selection: RowSelection, query: 
     )
 
 
-async def _by_key(web: Web, table: TableView, query: Query) -> Listing:
+async def _list_by_key(web: Web, table: TableView, query: Query) -> Listing:
     """Paginate by key, so that a page stays in place as rows change."""
     names = [column.name for column in table.key]
 
@@ -179,14 +183,14 @@ def _line(
 
 
 def _is_current(query: Query) -> bool:
-    """Past rows are costly to compute, so they are not refreshed after every change."""
+    """Return whether the page shows current rows. Past rows are too costly to refresh after every change."""
     return not query.get("at")
 
 
 def page(classes: Sequence[tuple[str, str]]) -> Page:
     """Build the page. `classes` lists each table class with its description."""
 
-    async def fixed(web: Web, query: Query) -> Context:
+    async def static_context(web: Web, query: Query) -> Context:
         table = await table_named(web, query)
         typed = [(f"k{at}", shown(column.name, 40), query.get(f"k{at}", "")) for at, column in enumerate(table.key)]
         return {
@@ -211,6 +215,6 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
             Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), about),
             Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows, _is_current),
         ),
-        context=fixed,
+        context=static_context,
         under="tables",
     )

@@ -12,7 +12,7 @@ from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages import export, revert, row, rows
-from meshnode.control.web.pages.attachments import download_attachment
+from meshnode.control.web.pages.export import download_attachment
 from meshnode.model.policy import TableClass
 
 LINES: Final = 500  # most tables shown; `meshnode table list` lists all
