@@ -148,13 +148,19 @@ async def open_for_rows(
     """
     async with open_for_reading(options) as node:
         stale = await _stale_files(node)
-        if not (stale and capturing_for) or cast("ReadOnlyNode", node).needs_migration or unreachable_note(options):
+        should_capture = (
+            stale
+            and capturing_for
+            and not cast("ReadOnlyNode", node).needs_migration  # a read must not upgrade the database
+            and not unreachable_note(options)  # an application holds the lock
+        )
+        if not should_capture:
             print_warnings([f"the rows of {path} may be out of date: {why}" for path, why in stale.items()])
             yield node
             return
-    with suppress(MeshError):  # the warning follows
+    with suppress(MeshError):  # on failure, the call below warns that the rows are stale
         async with open_for_writing(options, capturing_for) as writer:
-            await writer.run_query("SELECT 1")  # captures first
+            await writer.run_query("SELECT 1")  # any query first captures pending SQL writes
     async with open_for_rows(options) as node:
         yield node
 

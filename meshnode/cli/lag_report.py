@@ -1,4 +1,7 @@
-"""Describes how far this node and its peers are behind, based on watermarks (SSP/1 §14.2)."""
+"""Describes how far this node and its peers are behind (SSP/1 §14.2).
+
+A *group* is one author's events in one table. Its *gap* is the time between the watermarks of two devices.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ def _catch_up_line(view: CatchUpView) -> str:
 
 
 def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
-    """Describe the largest listed gap on one side."""
+    """Describe the largest gap in which the peer is `behind` or `ahead`. `nothing` is shown if its size is unknown."""
     group = next((each for each in peer.groups if each.side == side), None)
     if group is None:
         return ""

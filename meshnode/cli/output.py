@@ -122,19 +122,21 @@ class JsonRows:
 
     def __init__(self, output: str) -> None:
         self._array = output == "json"
-        self._any = False
+        self._has_rows = False
 
     def add(self, rows: Iterable[Any]) -> None:
         """Print more rows."""
         for row in rows:
-            lead = (",\n" if self._any else "[") if self._array else ""
-            sys.stdout.write(lead + json_line(row) + ("" if self._array else "\n"))
-            self._any = True
+            if self._array:
+                sys.stdout.write((",\n" if self._has_rows else "[") + json_line(row))
+            else:
+                sys.stdout.write(json_line(row) + "\n")
+            self._has_rows = True
 
     def close(self) -> None:
         """End the array."""
         if self._array:
-            print("]" if self._any else "[]")
+            print("]" if self._has_rows else "[]")
 
 
 class TableRows:
@@ -171,6 +173,7 @@ class _PipedTable:
         self._widths = [0] * len(names)
 
     def lines(self, rows: Sequence[Sequence[str]]) -> Iterator[str]:
+        """Yield padded lines, with the header before the first batch. Columns widen to fit, and never shrink."""
         rows, self._header = [*self._header, *rows], []
         widest = (max(width, *(len(row[at]) for row in rows)) for at, width in enumerate(self._widths))
         self._widths = [min(width, self._MOST_PADDING) for width in widest]

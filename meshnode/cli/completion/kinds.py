@@ -10,7 +10,7 @@ from meshnode.cli.help.command_tree import Command, Option
 FILES, FOLDERS, ANYTHING = "files", "folders", "anything"
 ASKED = ("tables", "members", "conflicts", "notices")
 """Kinds for which the script calls `meshnode completion --words KIND`."""
-_BY_NAME = {
+_BY_METAVAR = {
     "FILE": FILES,
     "DIR": FOLDERS,
     "TABLE": "tables",
@@ -18,7 +18,7 @@ _BY_NAME = {
     "PEER": "members",
     "SITE|NAME": "members",
 }
-_BY_PLACE = {  # for ambiguous metavars
+_BY_COMMAND = {  # for ambiguous metavars
     ("conflicts", "--table"): "tables",
     ("request-sync", "--table"): "tables",
     ("verify", "--table"): "tables",
@@ -54,17 +54,18 @@ def option_kind(command: Command, option: Option, command_names: Sequence[str]) 
     """Return the kind of an option's value, or None if it takes no value."""
     if option.value is None:
         return None
-    place = _BY_PLACE.get((command.name, option.flags[-1]))
+    place = _BY_COMMAND.get((command.name, option.flags[-1]))
     return CompletionKind(place) if place else _kind(command, option.value, option.choices, command_names)
 
 
 def _kind(command: Command, name: str, choices: tuple[str, ...], command_names: Sequence[str]) -> CompletionKind:
+    """Return how to complete the argument `name`: by its choices, by fixed words, or by what its metavar means."""
     if choices:
         return CompletionKind("words", choices)
     known = _words(command, name, command_names)
     if known:
         return CompletionKind("words", tuple(known))
-    return CompletionKind(_BY_PLACE.get((command.name, name)) or _BY_NAME.get(name, ANYTHING))
+    return CompletionKind(_BY_COMMAND.get((command.name, name)) or _BY_METAVAR.get(name, ANYTHING))
 
 
 def _words(command: Command, name: str, command_names: Sequence[str]) -> Sequence[str]:

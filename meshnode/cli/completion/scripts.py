@@ -51,6 +51,7 @@ def entries(root: Command) -> Iterator[CommandCompletion]:
 
 
 def _bash(entry: CommandCompletion) -> Iterator[str]:
+    """Yield a command's branch of the script's `case`, which sets its subcommands, options and argument kinds."""
     yield f"    '{entry.name}')"
     yield f"        verbs='{' '.join(word for word, _ in entry.commands)}'"
     yield f"        options='{' '.join(flag for flag, _ in entry.options)}'"
@@ -59,6 +60,7 @@ def _bash(entry: CommandCompletion) -> Iterator[str]:
 
 
 def _zsh(entry: CommandCompletion) -> Iterator[str]:
+    """Yield a command's branch of the script's `case`. zsh takes each candidate as `word:description`."""
     yield f"    '{entry.name}')"
     yield f"        verbs=({' '.join(_quoted(f'{word}:{_about(about)}') for word, about in entry.commands)})"
     yield f"        flags=({' '.join(_quoted(f'{flag}:{_about(about)}') for flag, about in entry.options)})"
@@ -67,6 +69,8 @@ def _zsh(entry: CommandCompletion) -> Iterator[str]:
 
 
 def _fish(entry: CommandCompletion) -> Iterator[str]:
+    """Yield a command's branch of the script's `switch`. fish takes a description after a tab."""
+
     def listed(name: str, words: list[str]) -> str:
         return f"            set -g __meshnode_{name} {' '.join(_quoted(word, fish=True) for word in words)}".rstrip()
 

@@ -32,6 +32,7 @@ def run_cbor(vectors: dict[str, Any], report: VectorReport) -> None:
 
 
 def _input_bytes(case: dict[str, Any]) -> bytes:
+    """Return a case's input. A long one is given as a repeated unit and a tail, instead of in full."""
     if case["hex"] is not None:
         return bytes.fromhex(case["hex"])
     unit, count, tail = case["repeat"]

@@ -25,7 +25,7 @@ _ORDERS = 3  # random orders per membership scenario
 def run_records(vectors: dict[str, Any], report: VectorReport) -> None:
     """Check each record's signature, payload and id, using the public keys found in the file."""
     mesh_id = bytes.fromhex(vectors["mesh_id"])
-    keys = dict(_shown_keys(vectors["records"]))
+    keys = dict(_public_keys_in(vectors["records"]))
     for number, case in enumerate(vectors["records"]):
         with report.case(f"{case['content_type']} {number}"):
             data = bytes.fromhex(case["hex"])
@@ -33,19 +33,19 @@ def run_records(vectors: dict[str, Any], report: VectorReport) -> None:
             expect("the record id", record.record_id.hex(), case["record_id"])
             expect("the signer", record.signer.hex(), case["signer"])
             for name, wanted in decode_value(case["payload"]).items():
-                expect(name, _plain(getattr(record.body, name)), wanted)
+                expect(name, _tuples_to_lists(getattr(record.body, name)), wanted)
             if case["content_type"] == BINDING:
                 expect("the bound site", open_binding_untrusted(data, mesh_id)[1].hex(), case["signer"])
 
 
-def _shown_keys(records: list[dict[str, Any]]) -> list[tuple[bytes, bytes]]:
+def _public_keys_in(records: list[dict[str, Any]]) -> list[tuple[bytes, bytes]]:
     payloads = [decode_value(record["payload"]) for record in records]
     keys = [payload["public_key"] for payload in payloads if "public_key" in payload]
     return [(site_id_of(key), key) for key in keys]
 
 
-def _plain(value: Any) -> Any:
-    return [_plain(item) for item in value] if isinstance(value, tuple | list) else value
+def _tuples_to_lists(value: Any) -> Any:
+    return [_tuples_to_lists(item) for item in value] if isinstance(value, tuple | list) else value
 
 
 def run_frames(vectors: dict[str, Any], report: VectorReport) -> None:
@@ -108,7 +108,7 @@ def run_membership(vectors: dict[str, Any], report: VectorReport) -> None:
         expect("the founder's site", site_id_of(founder_key).hex(), vectors["founder"])
     for scenario in vectors["scenarios"]:
         with report.case(scenario["name"]):
-            records = _opened([bytes.fromhex(text) for text in scenario["records"]], mesh_id, founder_key)
+            records = _verified_records([bytes.fromhex(text) for text in scenario["records"]], mesh_id, founder_key)
             shuffle = random.Random(scenario["name"]).shuffle  # noqa: S311  # an order, not a secret
             for _ in range(_ORDERS):
                 shuffle(records)
@@ -121,7 +121,7 @@ def run_membership(vectors: dict[str, Any], report: VectorReport) -> None:
                     expect(f"the verdict on {probe['site'][:8]} at {tuple(at)}", verdict, probe["verdict"])
 
 
-def _opened(records: list[bytes], mesh_id: bytes, founder_key: bytes) -> list[Record]:
+def _verified_records(records: list[bytes], mesh_id: bytes, founder_key: bytes) -> list[Record]:
     """Return the records whose signer's key appears in a vouch, as a store would verify them (profile §9)."""
     keys = {site_id_of(founder_key): founder_key}
     opened: dict[bytes, Record] = {}

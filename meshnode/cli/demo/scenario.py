@@ -12,8 +12,7 @@ from typing import cast
 from meshnode.api.interface import ROWS_PER_IMPORT
 from meshnode.api.views.common import RowChange
 from meshnode.cli.demo.devices import DemoDevice
-from meshnode.cli.demo.result import NodeResult, Result
-from meshnode.cli.demo.screen import Screen
+from meshnode.cli.demo.screen import NodeResult, Result, Screen
 from meshnode.errors import StoreError
 
 WAIT_S = 60.0  # timeout for convergence at each step
@@ -46,8 +45,8 @@ class Scenario:
             async with self.screen.following(self.devices):
                 await self._pair(laptop, phone, nas)
                 await self._load(laptop)
-                await self._edit_apart(laptop, phone, nas)
-                await self._settle("all three are connected again")
+                await self._edit_during_partition(laptop, phone, nas)
+                await self._wait_until_synced("all three are connected again")
                 return await self._result()
         finally:
             await asyncio.gather(*(device.stop() for device in self.devices))
@@ -62,14 +61,14 @@ class Scenario:
             await joiner.run_command("join", "-", "--yes", "--name", joiner.name, stdin=invite.invite)
             await joiner.start()
         self.screen.log_step("every node connects to every other")
-        await asyncio.gather(*(self._linked(device, len(joiners)) for device in self.devices))
+        await asyncio.gather(*(self._wait_for_connections(device, len(joiners)) for device in self.devices))
 
-    async def _linked(self, device: DemoDevice, peers: int) -> None:
+    async def _wait_for_connections(self, device: DemoDevice, peers: int) -> None:
         async with asyncio.timeout(WAIT_S):
-            while await self._links(device) < peers:  # noqa: ASYNC110  # there is no event to wait for
+            while await self._connection_count(device) < peers:  # noqa: ASYNC110  # there is no event to wait for
                 await asyncio.sleep(POLL_S)
 
-    async def _links(self, device: DemoDevice) -> int:
+    async def _connection_count(self, device: DemoDevice) -> int:
         return sum(peer.linked for peer in await device.node.peers())
 
     async def _load(self, laptop: DemoDevice) -> None:
@@ -79,9 +78,9 @@ class Scenario:
         self.screen.log_step(f"[bold]laptop[/bold] loads the IANA zone table: {len(rows)} rows")
         for start in range(0, len(rows), ROWS_PER_IMPORT):
             await laptop.node.import_rows(TABLE, rows[start : start + ROWS_PER_IMPORT])
-        await self._settle("every node has the table")
+        await self._wait_until_synced("every node has the table")
 
-    async def _edit_apart(self, laptop: DemoDevice, phone: DemoDevice, nas: DemoDevice) -> None:
+    async def _edit_during_partition(self, laptop: DemoDevice, phone: DemoDevice, nas: DemoDevice) -> None:
         rows = zone_rows()[:SHARED_EDITS]
         cut_at = time.monotonic()
         await phone.node.set_online(False)
@@ -119,7 +118,7 @@ class Scenario:
         await asyncio.gather(writing, return_exceptions=True)
         self.screen.log_step(f"[bold]nas[/bold] is [red]killed[/red] (SIGKILL) while writing, {len(written)} writes in")
 
-    async def _settle(self, what: str) -> None:
+    async def _wait_until_synced(self, what: str) -> None:
         for device in self.devices:
             result = await device.node.wait(timeout_s=WAIT_S)
             if not result.complete:

@@ -1,4 +1,4 @@
-"""The demo's display: a live table of nodes, a log of steps and a final summary."""
+"""The demo's output: a live table of nodes, a log of steps and the final result."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator
 
+import msgspec
 from rich.console import Console, Group
 from rich.live import Live
 from rich.table import Table
@@ -14,7 +15,6 @@ from rich.text import Text
 
 from meshnode.api.views.common import Status
 from meshnode.cli.demo.devices import DemoDevice
-from meshnode.cli.demo.result import Result
 from meshnode.util.tasks import cancel_and_wait
 
 REFRESHES_PER_S = 4  # refresh rate
@@ -99,3 +99,27 @@ def summary(console: Console, result: Result, keep: str | None) -> None:
     )
     if keep is not None:
         console.print(f"Try: meshnode --home {keep}/laptop status")
+
+
+class NodeResult(msgspec.Struct, frozen=True):
+    """The final state of one node."""
+
+    name: str
+    site: str
+    home: str
+    state_digest: str
+    rows: int
+    events: int
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The outcome of the demo."""
+
+    converged: bool
+    nodes: list[NodeResult]
+    rows: int
+    events: int
+    seconds: float
+    killed: list[int]
+    cut_seconds: float
+    discovery: str

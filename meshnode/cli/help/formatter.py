@@ -49,19 +49,20 @@ def filled(text: str, width: int) -> list[str]:
     lines: list[str] = []
     for paragraph in text.strip().split("\n\n"):
         lines += [""] if lines else []
-        running: list[str] = []
+        prose: list[str] = []
         for line in paragraph.split("\n"):
             if not line.startswith(" "):
-                running.append(line)
+                prose.append(line)
                 continue
-            lines += _wrapped(" ".join(running), width)
-            running = []
+            lines += _wrapped(" ".join(prose), width)
+            prose = []
             # In a line such as "  NAME   description", further lines align with the description.
             hanging = _HANGING.match(line)
             assert hanging is not None
-            deeper = 0 if hanging[1] or len(hanging[0]) > _ENTRY else 4  # body text gets no extra indent
-            lines += _wrapped(line, width, " " * (len(hanging[0]) + deeper))
-        lines += _wrapped(" ".join(running), width)
+            prefix, name = hanging[0], hanging[1]
+            is_plain_entry = not name and len(prefix) <= _ENTRY  # such as an example, whose continuation is indented
+            lines += _wrapped(line, width, " " * (len(prefix) + (4 if is_plain_entry else 0)))
+        lines += _wrapped(" ".join(prose), width)
     return lines
 
 
@@ -80,7 +81,7 @@ def add_help_sections(parser: argparse.ArgumentParser) -> None:
     parser._positionals.title = "arguments"
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            action._choices_actions = [
+            action._choices_actions = [  # argparse lists only the subcommands that have such an entry
                 action._ChoicesPseudoAction(sub, [], first_clause(each)) for sub, each in action.choices.items()
             ]
     if not name:

@@ -44,7 +44,7 @@ def page(command: Command, root: Command) -> str:
     lines = [
         f'.TH {name.upper()} {SECTION} "{DATED}" "meshnode {__version__}" "meshnode manual"',
         ".SH NAME",
-        f"{_text(name)} \\- {_text(about)}",
+        f"{_escape(name)} \\- {_escape(about)}",
         ".SH SYNOPSIS",
         *_synopsis(command),
         ".SH DESCRIPTION",
@@ -52,18 +52,18 @@ def page(command: Command, root: Command) -> str:
     ]
     if not command.words:
         for title, specs in commands_by_group().items():
-            lines += [f".SS {_text(title.capitalize())}"]
+            lines += [f".SS {_escape(title.capitalize())}"]
             for spec in specs:
-                lines += _entry(f"\\fBmeshnode\\-{_text(spec.name)}\\fR(1)", spec.summary)
+                lines += _entry(f"\\fBmeshnode\\-{_escape(spec.name)}\\fR(1)", spec.summary)
     lines += _arguments_section(command)
     for sub in command.commands if command.words else ():
-        lines += [f'.SH "{_text(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
+        lines += [f'.SH "{_escape(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
         lines += _arguments_section(sub)
     shared = [option for option in command.options if option.shared]
     lines += [".SH GLOBAL OPTIONS", *(line for option in shared for line in _option(option))]
     lines += _notes(command)
     others = [page_name(each) for each in root.commands] if not command.words else ["meshnode"]
-    lines += [".SH SEE ALSO", ",\n".join(f"\\fB{_text(other)}\\fR(1)" for other in others)]
+    lines += [".SH SEE ALSO", ",\n".join(f"\\fB{_escape(other)}\\fR(1)" for other in others)]
     return "\n".join(lines) + "\n"
 
 
@@ -71,7 +71,7 @@ def _synopsis(command: Command) -> list[str]:
     name, rest = " ".join(("meshnode", *command.words)), command.usage
     if not command.words:
         return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fICOMMAND\\fR ..."]
-    return [f"\\fB{_text(name)}\\fR {_text(rest.removeprefix(name).strip())}".rstrip()]
+    return [f"\\fB{_escape(name)}\\fR {_escape(rest.removeprefix(name).strip())}".rstrip()]
 
 
 def _arguments_section(command: Command) -> list[str]:
@@ -83,15 +83,13 @@ def _arguments_section(command: Command) -> list[str]:
 
 def _notes(command: Command) -> Iterator[str]:
     """Render exit codes, files, variables and examples, including those of subcommands."""
+    subcommands = command.commands if command.words else ()  # the program's commands have their own pages
     for title, table in (("EXIT STATUS", EXITS), ("FILES", FILES), ("ENVIRONMENT", ENVIRONMENT)):
-        entries = [
-            line
-            for each in (command, *(command.commands if command.words else ()))
-            for name, what in table.get(each.name, {}).items()
-            for line in _entry(
-                f"\\fB{_text(str(name))}\\fR", f"{what}" + (f" ({each.name})" if each is not command else "")
-            )
-        ]
+        entries = []
+        for each in (command, *subcommands):
+            suffix = "" if each is command else f" ({each.name})"
+            for name, what in table.get(each.name, {}).items():
+                entries += _entry(f"\\fB{_escape(str(name))}\\fR", f"{what}{suffix}")
         if entries:
             yield f".SH {title}"
             yield from entries
@@ -99,16 +97,16 @@ def _notes(command: Command) -> Iterator[str]:
         yield ".SH NOTES"
         yield from _paragraphs(command.notes)
     if examples := examples_of(command.name):
-        yield from (".SH EXAMPLES", ".nf", *(_text(line) for line in examples), ".fi")
+        yield from (".SH EXAMPLES", ".nf", *(_escape(line) for line in examples), ".fi")
 
 
 def _argument(argument: Argument) -> list[str]:
-    return _entry(f"\\fI{_text(argument.name)}\\fR", argument.about)
+    return _entry(f"\\fI{_escape(argument.name)}\\fR", argument.about)
 
 
 def _option(option: Option) -> list[str]:
-    flags = ", ".join(f"\\fB{_text(flag)}\\fR" for flag in option.flags)
-    return _entry(flags + ("" if option.value is None else f" \\fI{_text(option.value)}\\fR"), option.about)
+    flags = ", ".join(f"\\fB{_escape(flag)}\\fR" for flag in option.flags)
+    return _entry(flags + ("" if option.value is None else f" \\fI{_escape(option.value)}\\fR"), option.about)
 
 
 def _entry(term: str, text: str) -> list[str]:
@@ -123,16 +121,16 @@ def _paragraphs(text: str, *, first: bool = True) -> list[str]:
         plain = [line for line in paragraph.split("\n") if not line.startswith(" ")]
         listed = [line for line in paragraph.split("\n") if line.startswith(" ")]
         lines += _filled(" ".join(plain))
-        lines += [".nf", *(_text(line) for line in listed), ".fi"] if listed else []
+        lines += [".nf", *(_escape(line) for line in listed), ".fi"] if listed else []
     return lines
 
 
 def _filled(text: str) -> list[str]:
     lines = textwrap.wrap(" ".join(text.split()), _LINE, break_long_words=False, break_on_hyphens=False)
-    return [_text(line) for line in lines]
+    return [_escape(line) for line in lines]
 
 
-def _text(text: str) -> str:
+def _escape(text: str) -> str:
     """Escape text for roff, so that no line starts a request and hyphens can be copied."""
     escaped = (
         text.replace("\\", "\\e").replace("-", "\\-").replace("'", "\\(aq").replace("`", "\\(ga").replace("…", "...")

@@ -59,7 +59,7 @@ def parse_service(
     if "--home" not in command:
         return None
     at = command.index("--home")
-    rest = list(command[at + 3 :])
+    rest = list(command[at + 3 :])  # the form is PROGRAM… --home HOME up OPTION…
     level = rest[rest.index(_LEVEL) + 1] if _LEVEL in rest[:-1] else None
     program, home = tuple(command[:at]), "".join(command[at + 1 : at + 2])
     found = Service(program, home, usual, level, passphrase_file, tuple(environment))

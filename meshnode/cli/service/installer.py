@@ -8,6 +8,7 @@ import subprocess
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from meshnode.cli.output import print_note
@@ -91,21 +92,31 @@ def remove(service: Service, manager: Manager, run: ToolRunner) -> Done:
 def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatus:
     """Query the manager and compare the installed file, without changing anything."""
     path = manager.path(service)
+    status = partial(ServiceStatus, manager.name, manager.label(service), str(path))
     text = _read(path)
     if text is None:
-        todo = "`meshnode service install`"
-        return ServiceStatus(
-            *(manager.name, manager.label(service), str(path), False, False, False),
-            *("no service file", service.home, None, None, todo),
+        return status(
+            installed=False,
+            enabled=False,
+            running=False,
+            says="no service file",
+            home=service.home,
+            program=None,
+            as_this_version=None,
+            todo="`meshnode service install`",
         )
-    stored, state = manager.read(text, usual=service.usual), manager.state(service, run)
-    same = stored is not None and _renewed(stored, service, manager) == text
-    return ServiceStatus(
-        *(manager.name, manager.label(service), str(path), True, state.enabled, state.running, state.message),
+    stored = manager.read(text, usual=service.usual)  # None if meshnode did not write the file
+    state = manager.state(service, run)
+    is_current = stored is not None and _renewed(stored, service, manager) == text
+    return status(
+        installed=True,
+        enabled=state.enabled,
+        running=state.running,
+        says=state.message,
         home=service.home if stored is None else stored.home,
         program=None if stored is None else shlex.join(stored.program),
-        as_this_version=same,
-        todo="" if same else _reinstall_advice(stored),
+        as_this_version=is_current,
+        todo="" if is_current else _reinstall_advice(stored),
     )
 
 

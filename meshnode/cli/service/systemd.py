@@ -78,10 +78,10 @@ class Systemd:
             raise UsageError(f"systemd cannot run a program with quotes or backslashes in its path: {first!r}")
         extra = [f"Environment={_quoted(f'{name}={value}')}" for name, value in service.environment]
         if service.passphrase_file is not None:
-            extra.append(_INPUT + _percent(service.passphrase_file))
+            extra.append(_INPUT + _escape_specifiers(service.passphrase_file))
         command = " ".join(_quoted(word) for word in (f":{first}", *rest))
         lines = "".join(f"{line}\n" for line in extra)
-        return _UNIT.format(about=_percent(service.home), command=command, extra=lines).encode()
+        return _UNIT.format(about=_escape_specifiers(service.home), command=command, extra=lines).encode()
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
         """Parse a unit file."""
@@ -141,14 +141,15 @@ class Systemd:
         )
 
 
-def _percent(text: str) -> str:
+def _escape_specifiers(text: str) -> str:
     return text.replace("%", "%%")
 
 
 def _quoted(word: str) -> str:
     """Quote a word for `ExecStart` or `Environment`, escaping specifiers (systemd.syntax(7))."""
-    return '"' + _percent(word.replace("\\", "\\\\").replace('"', '\\"')) + '"'
+    return '"' + _escape_specifiers(word.replace("\\", "\\\\").replace('"', '\\"')) + '"'
 
 
 def _words(line: str) -> list[str]:
+    """Return the quoted words of a unit file's line, with their backslash and percent escapes undone."""
     return [re.sub(r"\\(.)", r"\1", word).replace("%%", "%") for word in _QUOTED.findall(line)]

@@ -148,7 +148,7 @@ def split_words(line: str) -> list[str]:
     word: str | None = None
     quoted = False
     for slashes, character in re.findall(r"(\\*)([^\\]|$)", line, re.DOTALL):
-        if character == '"':
+        if character == '"':  # each pair of backslashes gives one, and an odd one makes the quote literal
             word = (word or "") + slashes[: len(slashes) // 2]
             if len(slashes) % 2:
                 word += '"'
@@ -159,7 +159,7 @@ def split_words(line: str) -> list[str]:
             word = (word or "") + slashes
         if character and (quoted or character not in " \t"):
             word = (word or "") + character
-        elif word is not None:
+        elif word is not None:  # an unquoted space, or the end of the line
             words.append(word)
             word = None
     return words

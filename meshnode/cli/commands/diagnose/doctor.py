@@ -50,6 +50,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> DoctorView:
+    """Ask the running node for its report. If none answers, check the home's files, and report why it did not."""
     path, unanswered = connect.home_path(options), ""
     try:
         tell("the running node")

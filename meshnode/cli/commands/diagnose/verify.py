@@ -66,7 +66,7 @@ def _print(report: VerifyReport) -> None:
     for each in report.rows:
         for line in _events(each):
             print(line)
-    for line in _more(report):
+    for line in _footnotes(report):
         print(line, file=sys.stderr)
     print(printable(f"{report.name} ({report.short}): {_verdict(report)}"))
 
@@ -78,8 +78,8 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
     in_transit = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in later if number]
     return {
         "table": table.table,
-        "events": _both(table.events_here, table.events_there),
-        "rows": _both(table.rows_here, table.rows_there),
+        "events": _count_text(table.events_here, table.events_there),
+        "rows": _count_text(table.rows_here, table.rows_there),
         "differs": "; ".join(filter(None, [differs, *in_transit, note])),
     }
 
@@ -88,7 +88,7 @@ def _differing_row(row: ComparedRowView) -> dict[str, object]:
     return {"kind": row.kind, "table": row.table, "key": row.key and without_internal(row.key), "what": row.what}
 
 
-def _both(here: int, there: int) -> str:
+def _count_text(here: int, there: int) -> str:
     return f"{here:,}" if here == there else f"{here:,} here, {there:,} there"
 
 
@@ -102,7 +102,7 @@ def _events(row: ComparedRowView) -> Iterator[str]:
         yield f"  and {pluralize(row.events_more, 'event')} more of this row"
 
 
-def _more(report: VerifyReport) -> Iterator[str]:
+def _footnotes(report: VerifyReport) -> Iterator[str]:
     if report.rows_more:
         yield f"and {pluralize(report.rows_more, 'row')} more"
     if report.unnamed:
@@ -117,23 +117,23 @@ def _more(report: VerifyReport) -> Iterator[str]:
 
 
 def _verdict(report: VerifyReport) -> str:
-    repaired = [
-        f"{pluralize(report.sent_again, 'event')} resent" if report.sent_again else "",
-        f"{pluralize(report.asked_again, 'event')} requested" if report.asked_again else "",
-    ]
-    found = ", ".join(f"{number} {kind}" for kind, number in report.counts.items())
-    word = _equal(report.tables) if report.equal else found or "differs"
     if not any(each.compared for each in report.tables):
-        word = "no table was compared"
-    return "; ".join(
-        filter(None, [word, *repaired, f"{pluralize(report.exchanges, 'exchange')} in {report.seconds:.1f} s"])
-    )
+        parts = ["no table was compared"]
+    elif report.equal:
+        parts = [_equal(report.tables)]
+    else:
+        parts = [", ".join(f"{number} {kind}" for kind, number in report.counts.items()) or "differs"]
+    if report.sent_again:
+        parts.append(f"{pluralize(report.sent_again, 'event')} resent")
+    if report.asked_again:
+        parts.append(f"{pluralize(report.asked_again, 'event')} requested")
+    return "; ".join([*parts, f"{pluralize(report.exchanges, 'exchange')} in {report.seconds:.1f} s"])
 
 
 def _equal(tables: Sequence[ComparedTableView]) -> str:
     """Return "equal", qualified by anything that the comparison excluded."""
     in_transit = sum(each.above_here + each.above_there for each in tables)
-    apart = [f"{each.kind} of {each.table}" for each in tables if each.kind]
+    apart = [f"{each.kind} of {each.table}" for each in tables if each.kind]  # such as "schema of notes"
     left_out = [f"{pluralize(in_transit, 'event')} in transit" if in_transit else "", ", ".join(apart)]
     exclusions = "; ".join(filter(None, left_out))
     return f"equal, excluding: {exclusions}" if exclusions else "equal"

@@ -140,7 +140,8 @@ async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> i
     seen = "open"
     while True:
         result = await operations.invited(view.id, seen=seen, timeout_s=_WAIT_S)
-        if result.state == "asks" and result.who is not None and seen != "asks":
+        is_new_request = result.state == "asks" and seen != "asks"  # a device awaits approval
+        if is_new_request and result.who is not None:
             result = await _decide(operations, view, result.who, as_json=as_json)
         seen = result.state
         if seen == "joined" and result.who is not None:
@@ -158,7 +159,7 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
     answer = asyncio.ensure_future(_no_answer() if as_json else ask_async(question))
     try:
         await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
-        if answer.done() and answer.result() is None:
+        if answer.done() and answer.result() is None:  # there is no input to read an answer from
             print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
         elif not changed.done():
             await operations.decide(who.site, approve=answer.result() or False)

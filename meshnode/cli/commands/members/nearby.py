@@ -73,7 +73,7 @@ async def _open(options: argparse.Namespace) -> int:
                 print(json_line(opened), flush=True)
             else:
                 await _print_instructions(operations, opened, options.minutes)
-            return await _follow(operations, as_json=as_json)
+            return await _wait_for_join(operations, as_json=as_json)
         finally:
             await operations.nearby_close()
 
@@ -87,11 +87,12 @@ async def _print_instructions(operations: Operations, opened: NearbyView, minute
     print(f"On that device: `meshnode pair {status.short}`, or `meshnode pair {at}`", flush=True)
 
 
-async def _follow(operations: Operations, *, as_json: bool) -> int:
+async def _wait_for_join(operations: Operations, *, as_json: bool) -> int:
+    """Wait until a device has joined, asking the user to compare digits when one connects (the state `asks`)."""
     view = await operations.nearby(seen="open", timeout_s=_WAIT_S)
     while True:
         if view.state == "asks" and view.who is not None:
-            await _compare(operations, view, view.who)
+            await _confirm_code(operations, view, view.who)
         elif view.state == "joined" and view.who is not None:
             print(json_line(view.who) if as_json else f"{candidate_label(view.who)} joined.")
             return 0
@@ -101,7 +102,7 @@ async def _follow(operations: Operations, *, as_json: bool) -> int:
         view = await operations.nearby(seen=view.state, timeout_s=_WAIT_S)
 
 
-async def _compare(operations: Operations, view: NearbyView, who: CandidateView) -> None:
+async def _confirm_code(operations: Operations, view: NearbyView, who: CandidateView) -> None:
     """Prompt until the user answers or the other device disconnects."""
     question = f"{candidate_label(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
     answer = asyncio.ensure_future(ask_async(question))

@@ -109,9 +109,9 @@ def _print(found: DiscoverView, unreachable: str) -> None:
 
 def _empty_reason(found: DiscoverView) -> str:
     """Explain why no device was found."""
-    if found.deaf:
+    if found.deaf:  # why announcements cannot be received
         return f"Could not search the network: {printable(found.deaf)}."
-    if found.own:
+    if found.own:  # receiving its own announcement shows that multicast works
         return "No other devices found on this network."
     if found.running:
         return "No devices found on this network."

@@ -37,7 +37,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """List, follow or acknowledge notices."""
     if options.action:
-        if bool(options.ids) is options.all or options.follow or options.kind:
+        has_one_selection = bool(options.ids) != options.all
+        if not has_one_selection or options.follow or options.kind:
             raise UsageError("acknowledge takes either notice ids or --all, and no other options")
         ids = None if options.all else options.ids
         print_one(connect.write(options, "notices", lambda node: node.acknowledge(ids)), options.output)

@@ -120,6 +120,7 @@ def _print_peers(status: Status) -> None:
 
 
 def _detail(peer: PeerView) -> str:
+    """Join a peer's remaining work and the reason for a stall, leaving out an empty or repeated one."""
     return "; ".join(filter(None, dict.fromkeys((peer.detail, peer.note))))
 
 

@@ -60,12 +60,13 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _up(options: argparse.Namespace) -> None:
+    """Lock the home, create a mesh if it has none, and serve the node until it is stopped or fails."""
     hangup = _watch_sighup()  # first, because an unhandled SIGHUP kills the process
     home = connect.resolve_home(options)
     home.prepare()
     _config(home.config, options)  # reject invalid options before creating a mesh
     found = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
-    if isinstance(found, ControlClient):
+    if isinstance(found, ControlClient):  # another node is already running here
         raise BusyError(busy_text(home.lock_path))
     if not home.founded:
         home.refuse_joining()

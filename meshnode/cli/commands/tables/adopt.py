@@ -166,7 +166,11 @@ def _adopt_once(options: argparse.Namespace, references: dict[str, str]) -> Adop
 
 
 def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
-    """Adopt the file, and put its questions to the user."""
+    """Adopt the file, and again with the user's answer to each question that adoption returns.
+
+    The question `existing` asks where the file's rows came from. A dry run finds it before the file is changed.
+    `references` asks which columns are undeclared foreign keys.
+    """
     preview = argparse.Namespace(**{**vars(options), "dry_run": True})
     if options.existing is None and _adopt_once(preview, references).question == "existing":
         options.existing = _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
@@ -202,6 +206,7 @@ def _ask_references(suspects: Sequence[SuspectView]) -> dict[str, str]:
 
 
 async def _adopt(node: Operations, options: argparse.Namespace, references: dict[str, str]) -> AdoptedView:
+    """Call `adopt_file`, and poll its progress for a bar on the terminal."""
     path = Path(options.database).absolute()  # noqa: ASYNC240
     adopting = asyncio.ensure_future(
         node.adopt_file(
@@ -225,11 +230,17 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
     try:
         with progress(os.path.basename(path), "rows signed") as advance:
             total = 0
-            while sys.stderr.isatty() and not (await asyncio.wait([adopting], timeout=_POLL_S))[0]:
+            while sys.stderr.isatty():
+                await asyncio.wait([adopting], timeout=_POLL_S)
+                if adopting.done():
+                    break
                 for file in await node.adopted_files():
                     if file.database == str(path) and file.phase in ("reading", "signing"):
-                        done, total, signing = min(file.done, file.total), file.total, file.phase == "signing"
-                        advance(done + total * signing, 2 * total, done * signing)  # each phase is half of the bar
+                        done, total = min(file.done, file.total), file.total
+                        if file.phase == "reading":  # the first half of the bar
+                            advance(done, 2 * total, 0)
+                        else:
+                            advance(total + done, 2 * total, done)
             view = await adopting
             if not view.waiting:
                 advance(1, 1, total)

@@ -71,7 +71,7 @@ def run(options: argparse.Namespace) -> int:
 async def _add(options: argparse.Namespace) -> Attachment:
     async with connect.open_for_writing(options, "attachment") as operations:
         table, key = await _locate(operations, options)
-        added = await _follow(operations.import_attachment(options.file, name=options.name), options.file)
+        added = await _show_progress(operations.import_attachment(options.file, name=options.name), options.file)
         await operations.put(table, key, {options.column: str(added)})
         return added
 
@@ -85,10 +85,10 @@ async def _read(operations: Operations, options: argparse.Namespace) -> Attachme
     if not isinstance(value, str) or (attachment := Attachment.parse(value)) is None:
         raise NotFoundError(f"column {quoted(options.column)} of row {key_text(key)} holds no attachment")
     if options.action == "fetch":
-        return await _follow(operations.fetch_attachment(attachment, timeout_s=options.timeout), attachment.name)
+        return await _show_progress(operations.fetch_attachment(attachment, timeout_s=options.timeout), attachment.name)
     if options.file != "-":
         steps = operations.export_attachment(attachment, options.file, force=options.force, timeout_s=options.timeout)
-        return await _follow(steps, options.file)
+        return await _show_progress(steps, options.file)
     if sys.stdout.isatty():
         raise UsageError("cannot write an attachment to a terminal: specify a file or redirect standard output")
     written = 0
@@ -110,7 +110,7 @@ async def _locate(operations: Operations, options: argparse.Namespace) -> tuple[
     return table.table, key
 
 
-async def _follow(steps: AsyncIterator[AttachmentProgress], name: str) -> Attachment:
+async def _show_progress(steps: AsyncIterator[AttachmentProgress], name: str) -> Attachment:
     attachment = None
     with progress(os.path.basename(name), "bytes") as advance:
         async for step in steps:

@@ -39,7 +39,7 @@ from meshnode.errors import UsageError
 from meshnode.model.formatting import key_text, time_text
 
 _SHORT = 8  # digits of a conflict id in table output
-_AT_ONCE = 50  # cards that are settled between two updates of the progress bar
+_CARDS_PER_CALL = 50  # cards that are settled between two updates of the progress bar
 _ID_HELP = "the conflict id, its first eight digits, or a content id"
 _NOTHING_WRITTEN = (
     "That value was already current, so the row is unchanged. If the mesh has a device with an older release, "
@@ -89,9 +89,9 @@ def run(options: argparse.Namespace) -> int:
     elif options.action == "resolve" and (options.id is None) != options.every:
         raise UsageError("give either a conflict's ID or --every")
     elif options.action == "resolve" and (options.every or options.choose is not None):
-        return _print_settled(connect.run(_settle(options)), options.output)
+        return _print_settled(connect.run(_resolve_by_cause(options)), options.output)
     else:
-        receipt = connect.run(_decide(options))
+        receipt = connect.run(_resolve_or_acknowledge(options))
         print_one(receipt, options.output)
         is_unwritten = options.action == "resolve" and receipt.event is None and receipt.kind == "write"
         if is_unwritten and options.output not in ("json", "jsonl"):
@@ -106,10 +106,10 @@ async def _list(options: argparse.Namespace) -> list[ConflictView]:
         )
 
 
-async def _decide(options: argparse.Namespace) -> ConflictReceipt:
+async def _resolve_or_acknowledge(options: argparse.Namespace) -> ConflictReceipt:
     async with connect.open_for_writing(options, f"conflicts {options.action}") as operations:
         if options.action == "resolve" and options.value is not None:
-            return await operations.resolve_conflict(options.id, value=_own_value(options.value))
+            return await operations.resolve_conflict(options.id, value=_parse_user_value(options.value))
         if options.action == "resolve":
             return await operations.resolve_conflict(options.id, prefer=options.prefer)
         return await operations.acknowledge_conflict(options.id)
@@ -120,7 +120,8 @@ async def _explain(options: argparse.Namespace) -> ConflictCard:
         return (await operations.explain_conflicts([options.id]))[0]
 
 
-async def _settle(options: argparse.Namespace) -> list[SettleReceipt]:
+async def _resolve_by_cause(options: argparse.Namespace) -> list[SettleReceipt]:
+    """Apply a choice to all conflicts that share the given one's cause, or with `--every` to all open ones."""
     if options.value is not None:
         raise UsageError("--value resolves one conflict: give its ID instead of --every")
     async with connect.open_for_writing(options, "conflicts resolve") as operations:
@@ -129,8 +130,8 @@ async def _settle(options: argparse.Namespace) -> list[SettleReceipt]:
         found = await operations.conflicts(options.table, content_id=options.content_id)
         ids, receipts = [group[0].id for group in _by_cause(found)], list[SettleReceipt]()
         with progress("Deciding", "done") as advance:
-            for start in range(0, len(ids), _AT_ONCE):
-                part = ids[start : start + _AT_ONCE]
+            for start in range(0, len(ids), _CARDS_PER_CALL):
+                part = ids[start : start + _CARDS_PER_CALL]
                 receipts += await operations.settle_conflicts(part, choice=options.choose, prefer=options.prefer)
                 advance(len(receipts), len(ids), len(receipts))
         if len(found) == CONFLICTS_PER_PAGE:
@@ -138,7 +139,7 @@ async def _settle(options: argparse.Namespace) -> list[SettleReceipt]:
         return receipts
 
 
-def _own_value(text: str) -> object:
+def _parse_user_value(text: str) -> object:
     try:
         return parse_value(text)
     except UsageError as error:
@@ -146,6 +147,7 @@ def _own_value(text: str) -> object:
 
 
 def _by_cause(conflicts: Sequence[ConflictView]) -> list[list[ConflictView]]:
+    """Group conflicts by cause. Rows that are hidden only for lack of a parent come last, after the cause itself."""
     groups = defaultdict(list)
     for each in conflicts:
         groups[each.group or each.id].append(each)  # a node of an earlier release sends no group
@@ -171,6 +173,7 @@ def _print_list(options: argparse.Namespace) -> None:
 
 
 def _state(conflict: ConflictView) -> str:
+    """Return the suffix of a conflict's line: how it was closed, or that the writes may not be concurrent."""
     if conflict.preferred:
         side = conflict.ours if conflict.shown == "ours" else conflict.theirs
         return f" (preferred {side.name or side.site[:_SHORT]})"
@@ -207,6 +210,7 @@ def _card_lines(card: ConflictCard, app: str | None) -> Iterator[str]:
 
 
 def _field_lines(field: CardField) -> Iterator[str]:
+    """Yield a column's lines, with differing text as {+this+}, omissions in brackets, and * if it is the clash."""
     parts = (
         f" [{each.text}] " if each.omitted else f"{{+{each.text}+}}" if each.differs else each.text
         for each in field.parts

@@ -79,6 +79,7 @@ def _scope(options: argparse.Namespace) -> dict[str, Any]:
 
 
 async def _preview(options: argparse.Namespace, scope: dict[str, Any]) -> tuple[dict[str, Any], RevertReport]:
+    """Add the table and key from the command line to the arguments of `revert`. Return them with the preview."""
     async with connect.open_for_rows(options, "revert") as operations:
         if options.fields:
             table, key = await find_key(operations, options.table, options.fields, "revert")
@@ -102,16 +103,18 @@ def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
 
 
 def _row_text(row: RevertedRow, *, names_table: bool) -> str:
-    cells = [
-        f"{printable(each.column)}: "
-        + " -> ".join(
-            _short(value)
-            for value in {"restore": [each.new], "delete": [each.old]}.get(row.action, [each.old, each.new])
-        )
-        for each in row.changes
-    ]
+    cells = []
+    for change in row.changes:
+        if row.action == "restore":
+            values = _short(change.new)
+        elif row.action == "delete":
+            values = _short(change.old)
+        else:
+            values = f"{_short(change.old)} -> {_short(change.new)}"
+        cells.append(f"{printable(change.column)}: {values}")
     name = f"{row.table} {key_text(row.key)}" if names_table else key_text(row.key)
-    if row.action in ("update", "skip") and row.label.strip("“”") not in name:  # the other actions list the whole row
+    lists_whole_row = row.action not in ("update", "skip")
+    if not lists_whole_row and row.label.strip("“”") not in name:  # a label such as “Bread” helps to recognize it
         name += f" {row.label}"
     return f"  {row.action:7}  {printable(name)}  {row.reason or ', '.join(cells)}".rstrip()
 

@@ -81,7 +81,9 @@ async def _selected_pages(
     page = None
     try:
         keeps_stored_order = is_plain and options.output in ("json", "jsonl")
-        if not keeps_stored_order or any([each.warnings async for each in find(limit=0)]):  # rows are hidden
+        # A query for no rows still warns if an adopted file hides some.
+        needs_find_rows = not keeps_stored_order or any([each.warnings async for each in find(limit=0)])
+        if needs_find_rows:
             async for page in find(limit=options.limit):
                 yield page.rows
             print_warnings(page.warnings if page else [])

@@ -104,7 +104,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _list(options: argparse.Namespace) -> None:
     tables = connect.read(options, lambda node: node.tables())
-    print_many([_shown(table) for table in tables], options.output, _COLUMNS)
+    print_many([_table_summary(table) for table in tables], options.output, _COLUMNS)
 
 
 def _classify(options: argparse.Namespace) -> None:
@@ -113,8 +113,8 @@ def _classify(options: argparse.Namespace) -> None:
 
 
 def _add(options: argparse.Namespace) -> None:
-    key = _typed(options.key)
-    columns = _typed(options.column)
+    key = _parse_column_types(options.key)
+    columns = _parse_column_types(options.column)
     rules = _rules(options.merge)
     if columns and not key:
         raise UsageError("--column requires --key COLUMN:TYPE; omit both to add an existing table")
@@ -127,12 +127,12 @@ def _add(options: argparse.Namespace) -> None:
             options.table, key, columns, own_numbers=options.own_numbers, table_class=options.table_class, merge=rules
         ),
     )
-    print_one(_shown(table), options.output)
+    print_one(_table_summary(table), options.output)
     print_warnings(table.warnings)
 
 
 def _alter(options: argparse.Namespace) -> None:
-    added, rules = _typed(options.add_column), _rules(options.merge)
+    added, rules = _parse_column_types(options.add_column), _rules(options.merge)
     renamed = _pairs(options.rename_column, "rename", "OLD=NEW, such as title=heading")
     if not (added or renamed or rules):
         raise UsageError(
@@ -143,7 +143,7 @@ def _alter(options: argparse.Namespace) -> None:
         "table alter",
         lambda node: node.alter_table(options.table, add_columns=added, rename_columns=renamed, merge=rules),
     )
-    print_one(_shown(table), options.output)
+    print_one(_table_summary(table), options.output)
     print_warnings(table.warnings)
 
 
@@ -206,7 +206,7 @@ def _pairs(texts: list[str], what: str, form: str) -> dict[str, str]:
     return pairs
 
 
-def _typed(texts: list[str]) -> dict[str, str]:
+def _parse_column_types(texts: list[str]) -> dict[str, str]:
     """Parse `name:TYPE` arguments. As in SQLite, the type is optional."""
     typed: dict[str, str] = {}
     for text in texts:
@@ -219,7 +219,7 @@ def _typed(texts: list[str]) -> dict[str, str]:
     return typed
 
 
-def _shown(table: TableView) -> dict[str, object]:
+def _table_summary(table: TableView) -> dict[str, object]:
     rules = {column.name: column.merge for column in table.columns if column.merge}
     return {
         "table": table.table,
