@@ -56,7 +56,7 @@ class DatabaseFile:
         return Reader(self.path, sqlite=self.sqlite, key=self.key, immutable=immutable, collations=self.collations)
 
     @property
-    def stands_alone(self) -> bool:
+    def is_immutable(self) -> bool:
         """Whether the folder is read-only and there is no WAL content, so the file must be read as immutable."""
         wal = self.path.with_name(self.path.name + "-wal")
         return not os.access(self.path.parent, os.W_OK) and not (wal.exists() and wal.stat().st_size)
@@ -131,7 +131,7 @@ def _adopted_files(home: Home) -> list[adopted_files.AdoptedFile]:
 
 def read_adopted_files(store: DatabaseFile, *, immutable: bool = False) -> list[adopted_files.AdoptedFile]:
     """Return the adopted files that a store of any format lists."""
-    with closing(store.reader(immutable=immutable or store.stands_alone)) as reader, reader.snapshot() as tx:
+    with closing(store.reader(immutable=immutable or store.is_immutable)) as reader, reader.snapshot() as tx:
         listed = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_files'").fetchone()
         return adopted_files.read_all(tx) if listed else []
 

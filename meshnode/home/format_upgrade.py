@@ -23,7 +23,7 @@ _REUSE_FACTOR: Final = 10  # a copy is kept this many times as long as it took, 
 
 def in_current_format(file: DatabaseFile) -> DatabaseFile:
     """Return `file`, or if its format is older, a stand-in whose readers see the current format."""
-    with closing(file.reader(immutable=file.stands_alone)) as reader, reader.snapshot() as tx:
+    with closing(file.reader(immutable=file.is_immutable)) as reader, reader.snapshot() as tx:
         return _OlderFile(file.path, file.sqlite, file.key) if migrations.is_older(tx) else file
 
 
@@ -34,7 +34,7 @@ def is_older(file: DatabaseFile) -> bool:
 
 class _OlderFile(DatabaseFile):
     def reader(self, *, immutable: bool = False) -> Reader:
-        return _MigratingReader(self, immutable=immutable or self.stands_alone)
+        return _MigratingReader(self, immutable=immutable or self.is_immutable)
 
 
 class _MigratingReader(Reader):

@@ -344,7 +344,7 @@ class Node(LocalNode):
         await cancel_and_wait(*self._tasks)
         await self._disconnect()
         if self._runtime.opened_storage is not None:
-            self._runtime.opened_storage.changed.ring()  # wakes subscribers, so that they notice the close
+            self._runtime.opened_storage.changed.notify()  # wakes subscribers, so that they notice the close
             await self._runtime.opened_storage.close()
 
     @asynccontextmanager

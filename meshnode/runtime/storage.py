@@ -118,7 +118,7 @@ class Storage:
 
     def open_reader(self) -> Reader:
         """Open a read-only connection. That of a stopped node creates no files, so it works on read-only media."""
-        return self.file.reader(immutable=self._engine is None and self.file.stands_alone)
+        return self.file.reader(immutable=self._engine is None and self.file.is_immutable)
 
     async def read(self, query: Callable[[Tx], T]) -> T:
         """Run one query over one snapshot. If that shows a schema change by an application, let the writer apply it."""
@@ -237,7 +237,7 @@ class Storage:
                 answer.set_exception(error)
             return
         result, notices = done.result()
-        self.changed.ring()  # first, so that subscribers do not wait while a received frame is acknowledged
+        self.changed.notify()  # first, so that subscribers do not wait while a received frame is acknowledged
         if not answer.cancelled():
             answer.set_result(result)
         assert self._writer is not None
@@ -295,7 +295,7 @@ class Storage:
         """Record on the event loop whether row updates continue, and wake subscribers to the rows that changed."""
         self._updating_rows = more
         if succeeded:
-            self.changed.ring()
+            self.changed.notify()
 
     async def relocate(self, move: Callable[[], DatabaseFile]) -> None:
         """Continue in the file that `move` copies the database to. Subscribers and queued jobs carry on there."""

@@ -14,7 +14,7 @@ class ChangeNotifier:
         self._event: asyncio.Event | None = None
         self._conditions: dict[asyncio.Future[None], Callable[[], bool]] = {}
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Wake all listeners, and the callers of `until` whose condition holds."""
         event, self._event = self._event, None
         if event is not None:
@@ -28,12 +28,12 @@ class ChangeNotifier:
                     waiter.set_exception(error)
 
     def listen(self) -> asyncio.Event:
-        """Return an event that the next `ring` sets. Call this before checking the state."""
+        """Return an event that the next `notify` sets. Call this before checking the state."""
         self._event = self._event or asyncio.Event()
         return self._event
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until a cheap condition holds. `ring` tests it, which costs far less than waking the task."""
+        """Wait until a cheap condition holds. `notify` tests it, which costs far less than waking the task."""
         while not condition():
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._conditions[waiter] = condition

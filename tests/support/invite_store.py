@@ -49,5 +49,5 @@ class SyncInviteStore:
     def decide(self, named: str, *, approve: bool) -> approval.Candidate:
         context = self.device.context
         candidate = self.device.run(lambda tx: approval.decide(context, tx, named, approve=approve))
-        self._changed.ring()
+        self._changed.notify()
         return candidate

@@ -14,7 +14,7 @@ async def test_until_returns_after_the_first_ring_at_which_the_condition_holds()
         await asyncio.sleep(0)
         assert not waiting.done()
         state.append(1)
-        notifier.ring()
+        notifier.notify()
     await waiting
 
 
@@ -23,12 +23,12 @@ async def test_until_keeps_waiting_if_the_condition_stops_holding_before_the_tas
     waiting = asyncio.ensure_future(notifier.until(lambda: bool(state)))
     await asyncio.sleep(0)
     state.append(1)
-    notifier.ring()
+    notifier.notify()
     state.clear()
     await asyncio.sleep(0)
     assert not waiting.done()
     state.append(1)
-    notifier.ring()
+    notifier.notify()
     await waiting
 
 
@@ -41,7 +41,7 @@ async def test_a_failing_or_cancelled_waiter_does_not_disturb_the_others():
     await asyncio.sleep(0)
     cancelled.cancel()
     state.clear()
-    notifier.ring()
+    notifier.notify()
     await other
     with pytest.raises(IndexError):
         await failing

@@ -95,7 +95,7 @@ class Attached(TableAccess):
             self._following.cancel()
             await asyncio.gather(self._following, return_exceptions=True)
         if self._storage is not None:
-            self._storage.changed.ring()
+            self._storage.changed.notify()
             await self._storage.close()
         follower, self._follower = self._follower, None
         if follower is not None:

@@ -92,7 +92,7 @@ class ProjectionFollower:
                     self.rebuilds += 1
                 applied = await loop.run_in_executor(self._thread, self._projection.apply, page)
                 self.current = applied and page.current
-                self._changed.ring()
+                self._changed.notify()
                 if not applied:
                     return
         raise TransportError("the node was stopped")
@@ -100,7 +100,7 @@ class ProjectionFollower:
     def _set_state(self, client: ControlClient | None, error: MeshError | None) -> None:
         self.client, self.error = client, error
         self.current = self.current and client is not None
-        self._changed.ring()
+        self._changed.notify()
 
 
 def is_permanent_error(error: MeshError | None) -> bool:

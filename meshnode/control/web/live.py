@@ -124,7 +124,7 @@ class Hub:
     def wake(self, source: RefreshTrigger) -> None:
         """Fire a trigger."""
         self.seen[source] += 1
-        self.notifier.ring()
+        self.notifier.notify()
 
     async def _keep_following(self, work: Callable[[], Awaitable[None]]) -> None:
         """Resubscribe after errors. Otherwise pages would appear connected but stop updating."""

@@ -71,7 +71,7 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
 def take_snapshot(source: DatabaseFile, path: Path, progress: Progress = no_progress) -> DatabaseFile:
     """Copy one committed state of a database to a new private file, without blocking its writers."""
     create_private(path)
-    with closing(source.reader(immutable=source.stands_alone)) as reader:
+    with closing(source.reader(immutable=source.is_immutable)) as reader:
         reader.copy_into(path, lambda done, total: progress("copying", done, total))
     return replace(source, path=path)
 
@@ -97,7 +97,7 @@ def check_adopted_copies(paths: Iterable[Path]) -> None:
 
 
 def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:
-    if path.is_file() and DatabaseFile(path).stands_alone:  # its folder is read-only
+    if path.is_file() and DatabaseFile(path).is_immutable:  # its folder is read-only
         take_snapshot(DatabaseFile(path), copy, progress)
     else:
         create_private(copy)

@@ -130,7 +130,7 @@ class BlobExchange:
         """Notify the blob tasks of blob changes only, so that other writes do not wake a task per link."""
         while True:
             version = self._version()  # read first, because the writer thread may change it at any moment
-            self._changed.ring()
+            self._changed.notify()
             await self._storage.changed.until(partial(self._differs_from, version))
 
     async def _mark_unavailable(self) -> bool:

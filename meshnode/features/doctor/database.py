@@ -69,7 +69,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
     try:
         encrypted = is_encrypted(path)
         file = context.database()
-        with closing(file.reader(immutable=not context.running and file.stands_alone)) as reader:
+        with closing(file.reader(immutable=not context.running and file.is_immutable)) as reader:
             with reader.snapshot() as tx:
                 db_format = migrations.format_of(tx)
                 lost, events, rows = _counts(tx) if db_format == migrations.FORMAT else (0, 0, 0)

@@ -41,7 +41,7 @@ class _Stored:
 def _stored_identity(context: DiagnosticContext) -> _Stored:
     try:
         file = context.database()
-        standalone = not context.running and file.stands_alone
+        standalone = not context.running and file.is_immutable
         with closing(file.reader(immutable=standalone)) as reader, reader.snapshot() as tx:
             site, incarnation = meta.read_bytes(tx, meta.SITE), meta.read_bytes(tx, meta.INCARNATION)
             return _Stored(site_text(site), incarnation.hex(), meta.read(tx, DUPLICATE_IDENTITY) is not None)

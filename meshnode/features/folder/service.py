@@ -114,7 +114,7 @@ class FolderSync:
         )
         if self._mesh.folder_inbox != inbox:
             self._mesh.folder_inbox = inbox
-            self._runtime.storage.changed.ring()
+            self._runtime.storage.changed.notify()
 
     async def _send(self, *, stopping: bool) -> None:
         incarnation = self._runtime.incarnation()

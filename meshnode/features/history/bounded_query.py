@@ -64,7 +64,7 @@ def bounded_pages(runtime: Runtime, search: Search, at_ms: int | None) -> Genera
     file, sql = runtime.storage.file, search.condition.sql
     if not _may_grow(sql.lower()) or (command := query_process.command()) is None:
         return matching_pages(RowSource(file, runtime.storage.open_reader, runtime.membership), search, at_ms)
-    open_reader = partial(file.reader, immutable=not runtime.running and file.stands_alone)
+    open_reader = partial(file.reader, immutable=not runtime.running and file.is_immutable)
     pages = partial(matching_pages, RowSource(file, open_reader, _stored_membership), search, at_ms)
     return query_process.stream(command, Job(sql, [file.sqlite], pages))
 

@@ -206,7 +206,7 @@ class JoinService:
                 self._reattach()
                 if runtime.running:
                     self._mesh.settings = replace(self._mesh.settings, mesh_id=runtime.storage.engine.context.mesh_id)
-        runtime.storage.changed.ring()
+        runtime.storage.changed.notify()
         return backups[0]
 
     def _already_member(self, mesh_id: bytes, inviter: bytes, *, merge: bool) -> JoinView:

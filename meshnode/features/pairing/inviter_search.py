@@ -117,7 +117,7 @@ class InviterSearch:
         """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
         if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
             self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))
-            self._found.ring()
+            self._found.notify()
 
     def unreachable(self) -> str:
         """Return an error message with the outcome for each address."""

@@ -64,7 +64,7 @@ class Nearby:
             self._seen[sighting.site] = sighting
         else:
             self._seen.pop(sighting.site, None)
-        self._changed.ring()
+        self._changed.notify()
 
     def _on_gone(self, site: bytes) -> None:
         self._seen.pop(site, None)

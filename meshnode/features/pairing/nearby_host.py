@@ -47,7 +47,7 @@ class PairingMode:
         self._founder = founder
         self._network = network
         self._jobs = PairingJobs(storage)
-        self._changed = storage.changed.ring
+        self._changed = storage.changed.notify
         self._endpoint: Endpoint | None = None
         self._handshakes: set[asyncio.Task[None]] = set()  # bounded by the endpoint's limit, plus the expiry task
         self._is_claimed = False  # a guest has claimed the comparison

@@ -73,7 +73,7 @@ class ReportExchange:
         if self._drivers.get(driver.peer) is driver:
             self.gossip.receive_untrusted(driver.peer, frame)
             self._send(driver)
-            self._storage.changed.ring()
+            self._storage.changed.notify()
 
     async def run(self) -> None:
         """Exchange reports until cancelled."""

@@ -226,7 +226,7 @@ class ChecksumExchange:
         if not undecided:
             return RowComparison("", tuple(lasting), tuple(intended))
         if settled:
-            self._storage.changed.ring()  # the next round can follow at once
+            self._storage.changed.notify()  # the next round can follow at once
         # Differences that vary while no backlog is arriving mean that someone keeps writing.
         changing = peer.differences != previous_round and not driver.session.incoming
         pending = f"rows of {', '.join(table for table, _, _ in undecided)} are not equal yet"

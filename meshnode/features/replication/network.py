@@ -436,7 +436,7 @@ class Network:
         self._wake_waiters(driver)
 
     def _wake_waiters(self, _driver: SessionDriver) -> None:
-        self._storage.changed.ring()
+        self._storage.changed.notify()
 
     def _on_session_end(self, driver: SessionDriver, ending: SessionEnd) -> None:
         """Clean up after a closed connection, schedule a redial, and act on the peer's reason for closing."""
@@ -458,7 +458,7 @@ class Network:
         self._own_history.on_disconnect(driver.peer)
         if not ending.local:
             self._on_closed_by_peer(driver.peer, ending.code)
-        self._storage.changed.ring()
+        self._storage.changed.notify()
 
     def _on_closed_by_peer(self, peer: bytes, code: CloseCode | None) -> None:
         if code is CloseCode.NOT_A_MEMBER:

@@ -106,7 +106,7 @@ class LiveConfig:
         await store_policy(self._runtime, config)
         updated = replace(self._mesh.settings.config, **{name: getattr(config, name) for name in changed})
         self._mesh.settings = replace(self._mesh.settings, config=updated)
-        self._runtime.storage.changed.ring()  # background tasks read their settings again
+        self._runtime.storage.changed.notify()  # background tasks read their settings again
         await self._runtime.peers.follow(updated)
 
     def _read(self) -> ParsedConfig:

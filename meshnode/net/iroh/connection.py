@@ -135,7 +135,7 @@ class IrohConnection:
         self._liveness = Liveness(self._raw, self._config)
         self._spawn(self._liveness.run_untrusted())
         self._spawn(self._monitor_path(self._liveness))
-        self._changed.ring()
+        self._changed.notify()
 
     def send_control(self, data: bytes) -> None:
         self._send(self._control, data)
@@ -148,7 +148,7 @@ class IrohConnection:
     def consumed(self, size: int) -> None:
         """Record that the link has processed `size` bytes, so that reading can continue."""
         self._unconsumed -= size
-        self._changed.ring()
+        self._changed.notify()
 
     async def open_stream(self) -> SideStream:
         if self._raw is None or self.closing:
@@ -273,7 +273,7 @@ class IrohConnection:
         """End this connection with the peer's close code once iroh reports it closed."""
         ending = close_info_untrusted(await raw.closed())
         self._peer_closed = True
-        self._changed.ring()
+        self._changed.notify()
         await asyncio.wait(self._readers)  # data that arrived before the close is still readable
         self._end(ending)
 

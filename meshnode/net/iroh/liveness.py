@@ -66,12 +66,12 @@ class Liveness:
                 self._last_pong = int.from_bytes(number)
                 self._last_pong_at = self._now()
                 self._unanswered_since = None
-                self._changed.ring()
+                self._changed.notify()
 
     def stop(self) -> None:
         """Fail all pending pings."""
         self._stopped = True
-        self._changed.ring()
+        self._changed.notify()
 
     def _send_ping(self) -> None:
         self._last_ping += 1

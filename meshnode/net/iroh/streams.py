@@ -72,7 +72,7 @@ class IrohSideStream:
         self._spawn = spawn
         self._on_finished = on_finished
         self._changed = ChangeNotifier()
-        self._queue = SendQueue(self._changed.ring)
+        self._queue = SendQueue(self._changed.notify)
         self._unread = bytearray()
         self._at_eof = False
         self._read_error: TransportError | None = None
@@ -108,7 +108,7 @@ class IrohSideStream:
     def write_eof(self) -> None:
         self._write_error = self._write_error or TransportError(STREAM_CLOSED)
         self._queue.finish()
-        self._changed.ring()
+        self._changed.notify()
 
     def close(self) -> None:
         self._close(abort=False)
@@ -122,7 +122,7 @@ class IrohSideStream:
         self._write_error = self._write_error or closed_error(ending)
         if not self._at_eof:
             self._read_error = self._read_error or closed_error(ending)
-        self._changed.ring()
+        self._changed.notify()
 
     def drop_handles(self) -> None:
         """Release iroh's objects after the connection has closed, even if a caller keeps the stream."""
@@ -136,7 +136,7 @@ class IrohSideStream:
         self._closed = True
         self._unread.clear()
         self._read_error = self._write_error = TransportError(STREAM_CLOSED)
-        self._changed.ring()
+        self._changed.notify()
         if not abort:
             self._queue.finish()
         self._spawn(self._release(abort=abort))
@@ -165,11 +165,11 @@ class IrohSideStream:
                 self._unread += data
                 self._at_eof = not data
         self._reading = None
-        self._changed.ring()
+        self._changed.notify()
 
     async def _write_queued(self) -> None:
         try:
             await self._queue.run(self._send)
         except iroh.IrohError as error:
             self._write_error = self._write_error or stream_error(error)
-            self._changed.ring()
+            self._changed.notify()

@@ -75,7 +75,7 @@ class QuicSideStream:
         if self._write_error is None:
             self._write_error = TransportError(STREAM_CLOSED)
             self._stream.sender.write(b"", end_stream=True)
-            self._changed.ring()
+            self._changed.notify()
             self._wake()
 
     def close(self) -> None:
@@ -87,7 +87,7 @@ class QuicSideStream:
             self._stream.receiver.stop()
         self._unread.clear()
         self._read_error = TransportError(STREAM_CLOSED)
-        self._changed.ring()
+        self._changed.notify()
         self._wake()
 
     def abort(self) -> None:
@@ -106,7 +106,7 @@ class QuicSideStream:
     def handle_untrusted(self, event: StreamEvent) -> None:
         """Buffer the peer's data or note that it gave up the stream, and credit the connection's window."""
         if not self._unread or not isinstance(event, events.StreamDataReceived):  # otherwise nobody waits for it
-            self._changed.ring()
+            self._changed.notify()
         match event:
             case events.StreamDataReceived() if not self._closed:
                 self._unread += event.data
@@ -126,14 +126,14 @@ class QuicSideStream:
             self._stream.sender.write(self._unsent[:room])  # type: ignore[arg-type]  # it copies any buffer
             self._unsent = self._unsent[room:]
             if not self._unsent:
-                self._changed.ring()
+                self._changed.notify()
 
     def ended(self, ending: CloseInfo) -> None:
         """Fail pending and later calls, because the connection has ended. Data that is complete stays readable."""
         self._write_error = self._write_error or closed_error(ending)
         if not self._at_eof:
             self._read_error = self._read_error or closed_error(ending)
-        self._changed.ring()
+        self._changed.notify()
 
 
 class SideStreams:
@@ -170,7 +170,7 @@ class SideStreams:
 
     def progressed(self) -> None:
         """Refill the send buffers, and free the slots of finished streams."""
-        self._changed.ring()
+        self._changed.notify()
         for stream_id, stream in list(self._streams.items()):
             stream.refill()
             if stream.finished:
@@ -181,7 +181,7 @@ class SideStreams:
     def ended(self, ending: CloseInfo) -> None:
         """Fail all pending calls."""
         self._ending = ending
-        self._changed.ring()
+        self._changed.notify()
         for stream in self._streams.values():
             stream.ended(ending)
         self._streams.clear()

@@ -224,7 +224,7 @@ class Link:
         """Queue a side stream for `accept_stream`."""
         if self._streams_allowed and self.admitted:
             self._streams.append(stream)
-            self._streams_changed.ring()
+            self._streams_changed.notify()
         else:
             self.close(CloseCode.PROTOCOL_ERROR, _NOT_NEGOTIATED)
 
@@ -279,7 +279,7 @@ class Link:
         if self.ending is not None:
             return
         self.ending = ending
-        self._streams_changed.ring()
+        self._streams_changed.notify()
         for waiter in self._drain_waiters:
             if not waiter.done():
                 waiter.set_result(None)

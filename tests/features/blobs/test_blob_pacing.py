@@ -34,10 +34,10 @@ async def test_a_pause_lasts_until_the_rows_are_delivered(clock):
     assert not await is_paused(asyncio.ensure_future(pacer.pause_for_rows()))
     rows.append("row")
     pausing = asyncio.ensure_future(pacer.pause_for_rows())
-    changed.ring()
+    changed.notify()
     assert await is_paused(pausing)
     rows.clear()
-    changed.ring()
+    changed.notify()
     assert not await is_paused(pausing)
 
 
