@@ -106,7 +106,7 @@ def set_problem(
     conflict_id = None if detail is None else _id(tx, row, detail.kind, detail.rival)
     known = {each.id: each for each in _select(tx, "table_no = ? AND key = ? AND active", *row)}
     for each in known.values():
-        if each.id != conflict_id:
+        if each.id != conflict_id:  # that reason no longer holds
             _save(tx, each.id, row, Status.RESOLVED, _INACTIVE, each.recorded_ms, each.detail)
     if detail is None or conflict_id is None:
         return
@@ -114,16 +114,24 @@ def set_problem(
     before = known.get(conflict_id)
     if before is None:
         _save(tx, conflict_id, row, status, active, now_ms, detail)
-    elif status is Status.RESOLVED and before.status is not status:
+    else:
+        _update_problem(tx, before, detail, now_ms, status, active)
+
+
+def _update_problem(tx: Tx, before: FileConflict, detail: Detail, now_ms: int, status: Status, active: int) -> None:
+    """Update the conflict of a row that stays hidden for the same reason. Only `_save` notifies subscribers."""
+    conflict_id, row = before.id, before.row
+    was_resolved = before.status is Status.RESOLVED
+    if status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
         _save(tx, conflict_id, row, status, active, before.recorded_ms, detail)
-    elif before.status is Status.RESOLVED and _encode(before.detail.first.value) != _encode(detail.first.value):
-        _save(tx, conflict_id, row, status, active, now_ms, detail)  # the user decided about other values
+    elif was_resolved and _encode(before.detail.first.value) != _encode(detail.first.value):
+        _save(tx, conflict_id, row, status, active, now_ms, detail)  # the row was edited after the user's decision
     elif _encode(msgspec.structs.replace(before.detail, clashing=detail.clashing)) != _encode(detail):
-        _save(tx, conflict_id, row, before.status, active, before.recorded_ms, detail)
-    elif before.detail.clashing != detail.clashing:  # an earlier release did not store it; subscribers need not know
+        _save(tx, conflict_id, row, before.status, active, before.recorded_ms, detail)  # new details, same status
+    elif before.detail.clashing != detail.clashing:  # an earlier release did not store this field
         sql = "UPDATE meshnode_file_conflicts SET active = ?, detail = ? WHERE id = ?"
         tx.execute(sql, (active, _encode(detail), conflict_id))
-    else:
+    else:  # at most, it has begun or ceased to await a repair
         sql = "UPDATE meshnode_file_conflicts SET active = ? WHERE id = ? AND active <> ?"
         tx.execute(sql, (active, conflict_id, active))
 
@@ -168,7 +176,7 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> frozenset[bytes]:
     """
     if conflict.detail.kind != _INCOMPLETE or not conflict.active:
         return frozenset()
-    # Only its author's file lists a value that lost before it was signed, so that keeps a conflict of its own.
+    # An edit is a duplicate only if it outlived the delete, and the file's conflict shows all its values.
     state, found = row_states.get(tx, *conflict.row), set()
     listed = {name: value for name, value in conflict.detail.first.value.items() if state and name in state.columns}
     for each in conflict_store.derived(tx, *conflict.row):

@@ -100,6 +100,7 @@ class LoopHost:
         return self._call(caught_up)
 
     def progress(self, phase: str, done: int, total: int | None) -> None:
+        """Add `done` units of work to the count, or with a `total` start a new count."""
         self.phase = phase
         if total is None:
             self.done += done
@@ -126,23 +127,29 @@ class Follower:
         self.lock = asyncio.Lock()  # held while the file's thread runs
         self._runtime = runtime
         self.last_step = Step()
-        self._covered: tuple[int, ...] | None = None  # the store's version, if the last round left no work
+        self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
         self._close_timer: asyncio.TimerHandle | None = None  # pending only between rounds
 
     async def step(self, *, thorough: bool = True, keep_open: bool = False) -> Step:
-        """Run one round. Only a `thorough` one finds the changes to the store that its version does not cover."""
+        """Run one round, and log a new problem.
+
+        Unless it is `thorough`, the round skips the store's side if `store_version` is what it was when a round last
+        left no work. That version misses some rare changes. `keep_open` lets the next round reuse the connection.
+        """
         async with self.lock:
             version = self.host.store_version()
-            covered = self._covered
-            self._covered = None
-            work = partial(self.copy.step, store_unchanged=version == covered and not thorough, keep_open=keep_open)
+            synced_version = self._synced_version
+            self._synced_version = None
+            work = partial(
+                self.copy.step, store_unchanged=version == synced_version and not thorough, keep_open=keep_open
+            )
             if self._close_timer is not None:
                 self._close_timer.cancel()
             step = Step() if self._closed else await self.host.run(work)
             if keep_open:
                 self._close_timer = asyncio.get_running_loop().call_later(_KEEP_OPEN_S, self.copy.session.access.close)
-            self._covered = version if step == Step() else None
+            self._synced_version = version if step == Step() else None
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step
@@ -178,7 +185,7 @@ class Follower:
                 yield
             finally:
                 self.copy = WorkingCopy(self.copy.session.file_no, self.path, self.host)
-                self._covered = None
+                self._synced_version = None
 
     async def close(self) -> None:
         """Wait for the current round, and run no more."""
@@ -214,19 +221,23 @@ class Follower:
                 await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
             if step.more:
                 continue
-            if is_only_write and self.copy.signed != signed and not step.retry and self._observe(watch) == seen:
-                polls = max(polls, _QUICK_POLLS)
+            found_the_write = is_only_write and self.copy.signed != signed
+            if found_the_write and not step.retry and self._observe(watch) == seen:
+                polls = max(polls, _QUICK_POLLS)  # no other commit is on its way, so skip the short intervals
             poll_s = self._next_poll_s(watch, step, polls)
-            if await self._wait(watch, wake, seen, poll_s):
-                polls, thorough, is_only_write = 0, False, polls >= _QUIET_POLLS
-            else:
-                polls, thorough = polls + 1, poll_s >= _POLLS_S[-1]
+            if await self._wait(watch, wake, seen, poll_s):  # a change
+                is_only_write = polls >= _QUIET_POLLS
+                polls = 0
+                thorough = False
+            else:  # a timeout; after a long one, also look for changes to the store that wake no follower
+                polls += 1
+                thorough = poll_s >= _POLLS_S[-1]
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
         """Return the time until the next round, after `polls` rounds without a change."""
-        if self.copy.session.access.is_alone:  # no commit was on its way
+        if self.copy.session.access.is_alone:  # the application had closed the file, so no commit is on its way
             return CAPTURE_RETRY_S if step.retry else _IDLE_S
-        uncertain = watch.has_wal() or step.retry
+        uncertain = watch.has_wal() or step.retry  # in a WAL, a commit can become visible without a file event
         if polls < (len(_POLLS_S) if uncertain else 1):
             return _POLLS_S[polls]
         return CAPTURE_RETRY_S if uncertain else _IDLE_S
@@ -249,7 +260,7 @@ class Follower:
         return watch.stamp(), self.host.store_version()
 
     async def _relay_store_changes(self, wake: asyncio.Event) -> None:
-        """Set `wake` whenever the store has news that may concern the file."""
+        """Set `wake` whenever the store has a change that may concern the file."""
         version = self.host.store_version()
         while True:
             await self._runtime.storage.changed.listen().wait()

@@ -147,13 +147,14 @@ def has_table(path: Path, name: str) -> bool:
 def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request, *, is_store: bool) -> Proposal:
     """Work out what to sync, changing nothing. Raises RegistrationError if a table that was named cannot.
 
-    `is_store` says that the file is the node's own database.
+    `known` is the record of an earlier adoption at this path. `is_store` says that it is the node's own database.
     """
     active = known if known is not None and not known.state.released else None
     before = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
         chosen, profile_warnings = selection.select(host, db, before, request.profile, is_new=active is None)
     only_adds_tables = active is not None and request.tables and request.profile is None  # as `table add` does
+    # Running `adopt` is the user's consent to other devices creating the tables in the profile's `create`.
     accepted = before.accepted if only_adds_tables else chosen.profile.create
     before = replace(changes.with_profile(before, chosen), accepted=accepted)
     profile_warnings += selection.check_roots(before, request.roots or ())
@@ -169,16 +170,10 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         options = replace(_with_tables(before, request, names, local), journal_mode=journal)
         if active is not None:
             _check_change(tx, active, options, local)
-        renamed = mesh_schema(context, tx).renamed(options.schema)
-        for name in added:
-            options = bindings.with_new_table(options, name, renamed)
-        if request.renames:
-            bound = bindings.read_bindings(tx, active.no).values() if active else ()
-            options = stated_renames.add(options, request.renames, tables, bound, mesh_schema(context, tx))
-        # A store that was left in the file is this node's only if it is from this mesh, and no home lies around it.
-        is_foreign = file.store_mesh != context.mesh_id or Home(path.parent, Config()).founded
-        if file.store_mesh is not None and is_foreign and known is None:
-            raise StoreError(f"the database {path} belongs to another node: release it there first")
+        options = _with_renames(context, tx, options, active, added, tables, request.renames)
+        if known is None:
+            _check_not_foreign(context, path, file)
+        # The first file in the schema `main` also shows the tables of `meshnode table add`.
         primary = options.primary or (options.schema == "main" and adopted_files.primary(tx) is None)
         if not is_store:
             _check_clashes(context, tx, active and active.no, options, tables, local if primary and not active else {})
@@ -187,13 +182,10 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             _check_tokens(tables, entries)
         state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
         if added or not tables:
-            is_pending = state.existing in (Existing.NEW, Existing.UNIDENTIFIED)  # it holds for the added tables too
-            state.existing = state.existing if is_pending else Existing.ASK
-            state.modified_ms = app_file.modified_ms(path)
-            state.awaits_peer |= _may_be_behind(context, tx, [entries[name] for name in added])
+            _expect_matching(context, tx, state, path, [entries[name] for name in added])
         if active is None:
             _note_origin(state, known, file, context.mesh_id)
-        _answer(state, request, has_unmatched=not tables or not matched.issuperset(names))
+        _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
         state.local = local
         keyed = (table for table in tables if entries[table.name].name != plain_name(entries[table.name].name))
         numbered = [table for table in keyed if table.rowid_key and not table.has_moving_key]
@@ -202,7 +194,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
             state=state,
             tables=sorted(entry.text for entry in entries.values()),
             destinations=[(entries[name].schema, entries[name].name) for name in request.tables or names],
-            changes=_changes(file, options, tables, numbered),
+            changes=_describe_changes(file, options, tables, numbered),
             is_new=active is None,
             warnings=[
                 *profile_warnings,
@@ -213,6 +205,39 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         )
 
     return host.transact(job)
+
+
+def _with_renames(
+    context: Context,
+    tx: Tx,
+    options: FileOptions,
+    file: AdoptedFile | None,
+    added: Sequence[str],
+    tables: Sequence[AppTable],
+    stated: Mapping[str, str] | None,
+) -> FileOptions:
+    """Return the options with the members' renames of the `added` tables, and the renames that the user has stated."""
+    mesh = mesh_schema(context, tx)
+    for name in added:
+        options = bindings.with_new_table(options, name, mesh.renamed(options.schema))
+    if not stated:
+        return options
+    bound = bindings.read_bindings(tx, file.no).values() if file else ()
+    return stated_renames.add(options, stated, tables, bound, mesh)
+
+
+def _check_not_foreign(context: Context, path: Path, file: _FileFacts) -> None:
+    """Raise StoreError if the file holds another node's store: one from another mesh, or one inside a node's home."""
+    if file.store_mesh is not None and (file.store_mesh != context.mesh_id or Home(path.parent, Config()).founded):
+        raise StoreError(f"the database {path} belongs to another node: release it there first")
+
+
+def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, added: Sequence[TableEntry]) -> None:
+    """Prepare a file's state for new tables, whose rows have yet to be matched with the mesh's."""
+    if state.existing not in (Existing.NEW, Existing.UNIDENTIFIED):  # those two describe the whole file
+        state.existing = Existing.ASK
+    state.modified_ms = app_file.modified_ms(path)
+    state.awaits_peer |= _may_be_behind(context, tx, added)
 
 
 def _read_file(
@@ -249,7 +274,8 @@ def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -
 def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
     """Stop syncing a file and remove what adoption added. Return the tables that no longer replicate.
 
-    The store lets go first. If the file is then left as it is, releasing it again finishes the job.
+    The store commits first, so after a crash in between, releasing again finishes the job. `file` is None if this node
+    never adopted the file, as with a copy from another device.
     """
 
     def job(context: Context, tx: Tx, checksum: int = 0) -> tuple[list[str], int]:
@@ -257,17 +283,9 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
         if file.state.released:
             return [], file.state.released_mark
         names = []
-        state = FileState(released=True, released_ms=context.env.wall_ms(), released_schema=checksum)
-        if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
-            state.released_mark = setup.new_mark(context.env.random_bytes(4))  # a paused file is no copy of the mesh's
-        # A later adoption takes the events before this log position as shown in the file.
-        hidden = frozenset(islice(_hidden_rows(tx, file.no), _MOST_HIDDEN))
-        is_behind = bool(file.state.waiting) or pending_rows.exist(tx, file.no) or len(hidden) == _MOST_HIDDEN
-        state.released_position = 0 if is_behind else context.next_position
-        now_ms = state.released_ms
-        state.gap = CaptureGap([*file.options.tables], now_ms, now_ms, state.released_position or None, hidden)
+        state = _released_state(context, tx, file, checksum)
         for no, binding in bindings.read_bindings(tx, file.no).items():
-            if binding.name not in file.options.created:
+            if binding.name not in file.options.created:  # a table of `table add` goes on syncing without the file
                 names.append(context.tables.numbered(tx, no).text)
                 announce.announce_removal(context, tx, no)
             stop_showing(context, tx, no, unregister=binding.name not in file.options.created)
@@ -291,6 +309,21 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
                 setup.set_mark(db, mark)
         setup.restore_journal_mode(db, options.journal_mode)
     return tables
+
+
+def _released_state(context: Context, tx: Tx, file: AdoptedFile, checksum: int) -> FileState:
+    """Return the record by which a later adoption recognizes the file, and knows which events it has shown."""
+    now_ms = context.env.wall_ms()
+    state = FileState(released=True, released_ms=now_ms, released_schema=checksum)
+    # A file whose rows were never matched is no copy of the mesh's, and must not be recognized as one.
+    if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
+        state.released_mark = setup.new_mark(context.env.random_bytes(4))
+    # The events before `released_position` count as shown, except in the hidden rows. If in doubt, none does.
+    hidden = frozenset(islice(_hidden_rows(tx, file.no), _MOST_HIDDEN))
+    is_behind = bool(file.state.waiting) or pending_rows.exist(tx, file.no) or len(hidden) == _MOST_HIDDEN
+    state.released_position = 0 if is_behind else context.next_position
+    state.gap = CaptureGap([*file.options.tables], now_ms, now_ms, state.released_position or None, hidden)
+    return state
 
 
 def _hidden_rows(tx: Tx, file_no: int) -> Iterator[RowId]:
@@ -437,7 +470,7 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
     """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
     if mesh_id in (file.store_mesh, file.stamp_mesh):
         state.existing, state.awaits_peer = Existing.COPY, True
-        state.was_ahead = file.stamp_mesh == mesh_id
+        state.was_ahead = file.stamp_mesh == mesh_id  # it has synced elsewhere, and may have rows that we lack
     elif released is not None and file.has_mark:
         state.existing = Existing.EDITED
         state.released_ms, state.released_position = released.state.released_ms, released.state.released_position
@@ -446,17 +479,17 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
         state.existing = Existing.UNIDENTIFIED
 
 
-def _answer(state: FileState, request: Request, *, has_unmatched: bool) -> None:
+def _record_answers(state: FileState, request: Request, *, has_unmatched: bool) -> None:
     """Record the user's answers. One about existing rows must not linger until the application adds a table."""
     state.missing = request.missing or state.missing
-    if state.question is Question.TABLE:
+    if state.question is Question.TABLE:  # `--table` then says that two devices' tables with one name are the same
         state.same_tables = [*state.same_tables, *request.tables]
     if request.existing is not None and has_unmatched:
         state.existing, state.existing_if_used, state.was_ahead = request.existing, None, False
         state.pristine &= request.existing != Existing.EDITED  # it may have rows from after the first adoption
 
 
-def _changes(
+def _describe_changes(
     file: _FileFacts, options: FileOptions, tables: Sequence[AppTable], numbered: Sequence[AppTable]
 ) -> list[str]:
     """Describe to the user what adoption will change in the file."""

@@ -57,7 +57,9 @@ class Preparation:
         self._problem = self._token_problem = ""
         self._session = session
         self._prepared: tuple[Catalog, FileOptions] | None = None  # the schema and options that need no more work
-        self._raised = False  # the sequences were just raised, even if the application has since chosen other ids
+        self._just_raised_sequences = (
+            False  # the sequences were just raised, even if the application has since chosen other ids
+        )
         self._mismatched: set[int] = set()  # the tables whose differing `--own-numbers` has been reported
         self._unknown_rows = UnknownRows(session)
         self._in_file: set[RowId] = set()  # waiting rows that the file has too
@@ -74,49 +76,80 @@ class Preparation:
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
             session.present = present = {fold(name) for _, name in catalog if isinstance(name, str)}
-            missing = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
+            to_create = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
             if session.options.profile.access is Access.WHEN_CLOSED and not session.access.is_alone:
-                raise FileChangedError  # the profile has just arrived
-            if session.state.planned is not None:
+                raise FileChangedError  # a profile has just arrived that forbids using the file while it is open
+            if session.state.planned is not None:  # a checkout was interrupted
                 session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
             expected = session.is_expected(db)
             is_migrating = expected and self._is_migrating(db, catalog)
             # The usual case: nothing has changed.
-            if expected and not (missing or is_migrating) and self._prepared == (catalog, session.options):
+            if expected and not (to_create or is_migrating) and self._prepared == (catalog, session.options):
                 return
-            tables, local = ([], {}) if is_migrating or missing else self._describe(db, catalog)
+            tables, local = ([], {}) if is_migrating or to_create else self._describe(db, catalog)
         if is_migrating:
-            session.wait_until_quiet(db)
+            self._await_migration(db)
+        self._prepared = None
+        session.is_announced = False
+        if to_create and not is_migrating:
             with app_file.transaction(db, write=True):
-                pass  # one of its transactions may still be open
-            # Any other problem, such as a lock that the application held for long, has interrupted capture.
-            session.saw_migration = not session.state.problem or session.state.wait is Wait.CHANGESET
-            session.saw_migration &= not session.access.is_alone
-        self._prepared, session.is_announced = None, False
-        if missing and not is_migrating:
-            with app_file.transaction(db, write=True):
-                for sql in missing:
+                for sql in to_create:
                     db.execute(sql)
-        if missing or is_migrating:
+        if to_create or is_migrating:
             raise FileChangedError
         self._follow_access(db, is_installed=stamp is not None)
         if not expected:  # the file is new, restored or replaced
-            if not session.tables:  # the node has just started
-                matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
-                self._bind([table for table in tables if table.name in matched], [], local, {})
-            if not session.is_matching:
-                sign_captured()  # from the file that was here before
+            self._sign_previous_file(tables, local, sign_captured)
             session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp, tables))
+        self._bind_and_install(db, catalog, stamp, tables, local, has_base=expected)
+
+    def _await_migration(self, db: sqlite3.Connection) -> None:
+        """Wait for a migration to end, and note whether capture was running up to its start.
+
+        Only then can the writes that come with it be told from a user's earlier edits.
+        """
+        session = self._session
+        session.wait_until_quiet(db)
+        with app_file.transaction(db, write=True):
+            pass  # one of its transactions may still be open
+        was_capturing = not session.state.problem or session.state.wait is Wait.CHANGESET  # that delays only checkouts
+        session.saw_migration = was_capturing and not session.access.is_alone
+
+    def _sign_previous_file(self, tables: list[AppTable], local: dict[str, str], sign: Callable[[], None]) -> None:
+        """Sign the writes captured from the file that was at this path, before its base is discarded."""
+        session = self._session
+        if not session.tables:  # the node has just started, and signing needs bound tables
+            matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
+            self._bind([table for table in tables if table.name in matched], [], local, {})
+        if not session.is_matching:  # the results of an unfinished match must not be signed
+            sign()
+
+    def _bind_and_install(
+        self,
+        db: sqlite3.Connection,
+        catalog: Catalog,
+        stamp: Stamp | None,
+        tables: list[AppTable],
+        local: dict[str, str],
+        *,
+        has_base: bool,
+    ) -> None:
+        """Bind the tables. If triggers, id sequences or a position are missing, add them and raise FileChangedError."""
+        session = self._session
         unwatched = [table.name for table in tables if not setup.is_watched(catalog, table)]
-        if unwatched and stamp is not None and session.state.was_ahead:
+        if unwatched and stamp is not None and session.state.was_ahead:  # the store cannot know what they had either
             session.update(partial(_note_gap, unwatched, stamp))
-        self._bind(tables, unwatched if expected else [], local, setup.renamed_columns(catalog) if expected else {})
+        if has_base:
+            self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
+        else:  # every row will be matched anyway
+            self._bind(tables, [], local, {})
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
-        if expected and setup.is_installed(catalog, tables, numbered) and not self._has_wrong_sequence(db, numbered):
-            self._prepared, self._raised = (catalog, session.options), False
+        if has_base and setup.is_installed(catalog, tables, numbered) and not self._has_wrong_sequence(db, numbered):
+            self._prepared = (catalog, session.options)
+            self._just_raised_sequences = False
             return
         new_stamp = Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else session.state.released_ms)
-        self._install(db, catalog, numbered, None if expected else new_stamp)
+        self._install(db, catalog, numbered, None if has_base else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
     def matching_problem(self, db: sqlite3.Connection) -> Wait | str:
@@ -146,6 +179,7 @@ class Preparation:
         if not (has_writes and session.state.awaits_peer):
             return Wait.NONE
 
+        # The wait for a peer has just ended.
         def job(_workspace: Workspace, state: FileState) -> None:
             state.awaits_peer = False
             if state.existing is Existing.CURRENT:  # the store has moved on while the file waited
@@ -218,9 +252,12 @@ class Preparation:
     def _is_migrating(self, db: sqlite3.Connection, catalog: Catalog) -> bool:
         """Return whether the application has changed the schema or the version since the last round."""
         session = self._session
-        if self._prepared is None or self._prepared[1].check_versions != session.options.check_versions:
+        if self._prepared is None:
             return False
-        return catalog != self._prepared[0] or session.read_version(db) != session.file_version
+        prepared_catalog, prepared_options = self._prepared
+        if prepared_options.check_versions != session.options.check_versions:
+            return False  # the version differs only because the user has switched reading it on or off
+        return catalog != prepared_catalog or session.read_version(db) != session.file_version
 
     def _describe(self, db: sqlite3.Connection, catalog: Catalog) -> tuple[list[AppTable], dict[str, str]]:
         """Read the file's version, and return its synced tables and why each of the others stays local."""
@@ -235,30 +272,32 @@ class Preparation:
         return tables, {**others, **unnamed, **unfit}
 
     def _follow_store(self, workspace: Workspace, state: FileState, present: set[str]) -> list[str]:
-        """Follow what the mesh and the node say about the file's tables. Return the definitions of missing ones."""
+        """Apply the members' profile, answers and renames. Return the CREATE statements of the tables to add."""
         self._notice_new_inode(workspace, state)
         sharing.follow_members(workspace, self._session.read_file(workspace.tx))
         self._token_problem = ""
-        # A member syncs these tables with a birth token and this file without, or the reverse. A table without events
-        # can still switch. Otherwise one side must adopt again.
         for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):
-            if table.app.rowid and not table.app.has_moving_key:
-                self._token_problem = self._token_problem or _token_problem(workspace, table)
-            elif not bindings.has_events(workspace.tx, table.no):
-                bindings.set_scan(workspace.tx, workspace.file_no, Scan.MATCH, only=table.no)
-                self._prepared = None
-            elif not table.app.rowid_key:
-                self._token_problem = self._token_problem or _token_problem(workspace, table)
-            elif table.no not in self._mismatched:
-                self._mismatched.add(table.no)
-                sample = f"some devices adopted table {table.app.name!r} with `--own-numbers` and some without"
-                if bindings.has_later_key_form(workspace.tx, table):
-                    way = "with" if table.token else "without"
-                    self._problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
-                workspace.notice("schema-drift", table, sample)
+            self._handle_key_mismatch(workspace, table)
         undeclared_references.take_answers_of_members(workspace, self._session.read_file(workspace.tx))
         table_set.follow_late_renames(workspace, state, self._session.read_file(workspace.tx))
         return self._missing_tables(workspace, present)
+
+    def _handle_key_mismatch(self, workspace: Workspace, table: BoundTable) -> None:
+        """Handle a table whose key has a birth token on some devices and not on others, so that it does not sync."""
+        has_key_from_profile = table.app.rowid and not table.app.has_moving_key
+        if not has_key_from_profile and not bindings.has_events(workspace.tx, table.no):
+            # Nothing has been written under this file's form, so binding it again switches to the members'.
+            bindings.set_scan(workspace.tx, workspace.file_no, Scan.MATCH, only=table.no)
+            self._prepared = None
+        elif has_key_from_profile or not table.app.rowid_key:  # only a profile explains the difference
+            self._token_problem = self._token_problem or _token_problem(workspace, table)
+        elif table.no not in self._mismatched:  # report it once
+            self._mismatched.add(table.no)
+            sample = f"some devices adopted table {table.app.name!r} with `--own-numbers` and some without"
+            if bindings.has_later_key_form(workspace.tx, table):  # the side that came second must change
+                way = "with" if table.token else "without"
+                self._problem = sample = f"{sample}: release this file, and adopt it again {way} `--own-numbers`"
+            workspace.notice("schema-drift", table, sample)
 
     def _notice_new_inode(self, workspace: Workspace, state: FileState) -> None:
         """Scan a file that was moved into place. One that was rebuilt from a dump may have edits without notes."""
@@ -271,13 +310,16 @@ class Preparation:
         """Return the definitions of the tables that the file should show and lacks."""
         tx, file = workspace.tx, self._session.read_file(workspace.tx)
         options, copies = file.options, []
-        if options.primary:
+        if options.primary:  # it also shows the tables of `meshnode table add`
             options = table_set.include_added_tables(workspace, options, present)
-        if options.was_empty:
-            found = empty_file.missing_tables(workspace, options.schema, present)
-            copies, is_empty = found or [], set(options.tables) <= set(options.created)
-            self._needs_application = found is None and is_empty
-            options = replace(options, was_empty=found is not None or is_empty)
+        if options.was_empty:  # it gets the tables of the members' files, unless their migrations must create them
+            statements = empty_file.missing_tables(workspace, options.schema, present)
+            is_still_empty = set(options.tables) <= set(options.created)
+            self._needs_application = statements is None and is_still_empty
+            if statements is not None:
+                copies = statements
+            elif not is_still_empty:  # the application has run, and manages the schema from now on
+                options = replace(options, was_empty=False)
         if options != file.options:
             adopted_files.save(tx, file.path, options, file.state)
         sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
@@ -290,19 +332,19 @@ class Preparation:
         """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
         session, known = self._session, state.position
         # A store from a backup may still wait to match a file that has synced since.
-        has_synced = (
+        is_ahead_of_store = (
             stamp is not None and stamp.position.file_id == known.file_id and stamp.position.count > known.count
         )
-        matching = not has_synced and any(
+        matching = not is_ahead_of_store and any(
             each.scan is Scan.MATCH and ("table", each.name) in catalog for each in session.bindings.values()
         )
         # The file has synced before. Keep the answer about its rows only if it was still waiting to be matched.
         if known.file_id and (not matching or state.existing is Existing.UNIDENTIFIED):
             state.pristine = not setup.has_traces(catalog)
             state.existing = Existing.COPY if self._is_copy(known, catalog, stamp, tables) else Existing.UNIDENTIFIED
-            ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
-            state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
-            state.was_ahead |= not ours
+            is_from_other_device = stamp is not None and stamp.position.file_id != known.file_id
+            if is_from_other_device or is_ahead_of_store:  # it may have rows that the store has yet to receive
+                state.awaits_peer = state.was_ahead = True
             state.modified_ms = state.released_ms = 0
             state.released_position = state.gap = None
             state.note_before_match = state.note_before_match if matching else state.note
@@ -348,7 +390,7 @@ class Preparation:
         while session.run(lambda workspace: schema_changes.step(workspace.context, workspace.tx)):
             pass  # new columns are being filled from the log
 
-    def _leaving_blocks(self, db: sqlite3.Connection) -> list[AppTable]:
+    def _dense_tables_with_blocks(self, db: sqlite3.Connection) -> list[AppTable]:
         """Return the tables with dense ids that are still set up for blocks."""
         session, found = self._session, []
         for table in (each for each in session.tables if each.is_numbered and not each.has_blocks):
@@ -363,9 +405,11 @@ class Preparation:
     def _has_wrong_sequence(self, db: sqlite3.Connection, numbered: list[AppTable]) -> bool:
         """Return whether a new or rebuilt table would take another device's ids, or one with dense ids would jump."""
         session = self._session
-        if self._leaving_blocks(db):
+        if self._dense_tables_with_blocks(db):
             return True
-        scanned = {binding.name for binding in session.bindings.values() if binding.scan and not self._raised}
+        if self._just_raised_sequences:  # once is enough, or an application that picks its own ids would cause a loop
+            return False
+        scanned = {binding.name for binding in session.bindings.values() if binding.scan}
         return not all(
             session.blocks.owns(id_blocks.largest_id(db, each) + 1) for each in numbered if each.name in scanned
         )
@@ -382,7 +426,7 @@ class Preparation:
                 return
             setup.install(db, catalog, tables, numbered)
             store_move.remove_old_store(db, tables, session.state)
-            for dense in self._leaving_blocks(db):
+            for dense in self._dense_tables_with_blocks(db):
                 id_blocks.reset_sequence(db, dense)
                 setup.remove_autoincrement(db, dense)
             for table in session.numbered:
@@ -390,7 +434,7 @@ class Preparation:
             if stamp is not None:
                 app_file.write_stamp(db, stamp)
             failed = checkout_schema.load(db, tables)
-        self._raised = True
+        self._just_raised_sequences = True
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
         ]
@@ -405,12 +449,13 @@ def _note_gap(unwatched: list[str], stamp: Stamp, workspace: Workspace, state: F
 def _token_problem(workspace: Workspace, table: BoundTable) -> str:
     """Return what to do if only some members' files have the form of a table's key that a profile needs."""
     start, advice = f"table {table.app.name!r} does not sync with", "release the file and adopt it again"
-    if table.token is None and (table.app.has_moving_key or not table.app.rowid):
+    key_is_from_profile = table.token is not None or (table.app.rowid and not table.app.has_moving_key)
+    if not key_is_from_profile:
         return f"{start} the members that use a profile: {advice}"
     other = plain_name(table.name) if table.token else token_name(table.name)
     forms = (workspace.mesh.table(table.schema, name) for name in (other, table.name))
     without, with_profile = ({site for site, _, _ in each.in_files()} for each in forms)
-    if all(map(workspace.context.membership.retired, without - with_profile)):
+    if all(map(workspace.context.membership.retired, without - with_profile)):  # no active member is left to tell
         return ""
     return f"{start} a member that adopted it without the profile: on that device, upgrade meshnode, {advice}"
 

@@ -69,6 +69,7 @@ class FileReader:
         scans = session.scans
         if newest == session.state.note and not scans and not session.state.recount and session.is_announced:
             return False
+        # A migration is possible only if the schema has yet to be published to the members, or a scan is due.
         migration = None if session.is_announced and not scans else Migration(session, db)
         if migration is not None:
             self._confirm_deletions(scans)
@@ -103,7 +104,11 @@ class FileReader:
         return True
 
     def _read_tables(self, scans: Mapping[int, Scan]) -> list[int]:
-        """Capture every table, and return those whose rows must be counted later."""
+        """Capture every table. Return those whose rows must be counted later, to find any that REPLACE has removed.
+
+        A table without a base is matched with the store's rows, or gives up its own if the user has called the file
+        new.
+        """
         session, db = self._session, self._db
         matched = {table.no: table for table in session.tables if scans.get(table.no) is Scan.MATCH}
         roots = RootRows(session, db, self._suspects).check(matched.values()) if matched else {}
@@ -124,22 +129,30 @@ class FileReader:
                 self._match(table, roots.get(table.no))
                 continue
             if table.app.number in noted:
-                changes = key_notes.key_changes(db, table.app, after)
-                moved = {key for each in changes for key in (each.key, *each.former)}
-                self._compare(table, app_file.noted_rows(db, table.app, after), moved)
-                if changes:
-                    session.run(partial(key_changes.record, table=table, changes=changes))
+                self._read_notes(table, after)
             if table.no in scans:
-                self._follow_new_roots(table)
-                self._compare(table, app_file.all_rows(db, table.app))
-                # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
-                if scans[table.no] is Scan.REBUILT and session.state.missing is not Missing.RESTORE:
-                    self._delete_missing(table)
-                else:
-                    self._put_back_missing(table)
+                self._scan(table, scans[table.no])
             elif self._may_have_lost_rows(table, after, noted) and not self._capture_replaced(table):
                 recount.append(table.no)
         return recount
+
+    def _read_notes(self, table: BoundTable, after: int) -> None:
+        """Capture the rows named in the notes after number `after`, and link the two halves of each key change."""
+        changes = key_notes.key_changes(self._db, table.app, after)
+        moved = {key for each in changes for key in (each.key, *each.former)}
+        self._capture_rows(table, app_file.noted_rows(self._db, table.app, after), moved)
+        if changes:
+            self._session.run(partial(key_changes.record, table=table, changes=changes))
+
+    def _scan(self, table: BoundTable, reason: Scan) -> None:
+        """Compare every row of a table with its base."""
+        self._follow_new_roots(table)
+        self._capture_rows(table, app_file.all_rows(self._db, table.app))
+        # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
+        if reason is Scan.REBUILT and self._session.state.missing is not Missing.RESTORE:
+            self._delete_missing(table)
+        else:
+            self._put_back_missing(table)
 
     def _report_repeated_key(self, table: BoundTable, after: int | None) -> None:
         if key := repeated_keys.find(self._db, table.app, after):
@@ -167,7 +180,7 @@ class FileReader:
                 if missing > max(UNCONFIRMED_DELETES, shown // 2):
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
-    def _compare(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
+    def _capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         """Capture rows, and then the deletion of those that REPLACE has removed to make room for them."""
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
@@ -180,6 +193,7 @@ class FileReader:
 
         displaced = []
         for page in self._pages(rows):
+            # Without a unique index no row is displaced, so a small page can share the signing transaction.
             if not table.app.indexes and len(page) < PAGE_ROWS and sum(map(_size, page)) < POSTPONED_BYTES:
                 self._session.postponed.append(partial(read_later, page))
             else:
@@ -212,7 +226,7 @@ class FileReader:
         return True
 
     def _delete_missing(self, table: BoundTable) -> None:
-        self._compare(table, (FileRow(key, None) for _, key in self._missing(table)))
+        self._capture_rows(table, (FileRow(key, None) for _, key in self._missing(table)))
 
     def _put_back_missing(self, table: BoundTable) -> None:
         """Have the next checkout write the rows that left the file without a note."""
@@ -245,7 +259,7 @@ class FileReader:
             largest = max(id_blocks.largest_id(db, table.app), in_store)
         # The application is numbering from the current block meanwhile.
         new_ids = filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
-        last = session.state.note_before_match
+        last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
         matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
         matcher.former_keys = {each.key: each.former for each in key_notes.key_changes(db, table.app, 0)}

@@ -27,7 +27,7 @@ class RootChanges:
         self._followed: object = None  # the options and schema version with which nothing was left to do
 
     def follow(self, db: sqlite3.Connection) -> None:
-        """Raise FileChangedError once the paths have moved. Writes are captured first, unless a scan is due."""
+        """Rewrite the file's paths if their roots have changed, and raise FileChangedError to restart the round."""
         session, options = self._session, self._session.options
         is_scan_due = bool(session.scans)
         if self._followed == (options, session.schema_version) and not is_scan_due:
@@ -42,7 +42,7 @@ class RootChanges:
         try:
             with session.verified(db, write=True):
                 if app_file.last_note(db) != session.state.note and not is_scan_due:
-                    return
+                    return  # capture the new writes under the old roots first; a scan would read them anyway
                 index_order.check(db, options.profile.collations)
                 roots.move(db, wanted, [table.app for table in session.tables])
         except roots.PathsClashError as error:

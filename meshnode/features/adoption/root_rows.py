@@ -42,35 +42,41 @@ class RootRows:
 
         Returns the id of the root row that both sides have, by table. A merge must not renumber it.
         """
-        existing, shared = self._session.state.existing, {}
-        for table in tables if existing in (Existing.ASK, Existing.UNIDENTIFIED, Existing.MERGE) else ():
-            if table.app.rules and existing is Existing.MERGE:  # the profile says which rows are one
-                continue
-            app, (ours, theirs) = table.app, self._top_rows(table)
-            if not (ours and theirs) or _share_unique_value(app, ours, theirs):
-                continue
-            keys = [row[app.key_names[0]] for row in ours]
-            is_single = len(ours) == len(theirs) == 1
-            are_twins = {_content(app, row) for row in ours} <= {_content(app, row) for row in theirs}
-            are_seeds = are_twins and all(map(is_time_or_random, keys))  # as an application creates them
-            if not self._knows_any(table, keys):
-                if existing is not Existing.MERGE:
-                    self._ask(app, keys, is_single=is_single, are_seeds=are_seeds)
-                elif is_single and are_seeds and len(self._parents(app)) <= 1:  # with more, it links two rows
-                    raise questions.about_second_root(app.name)
-            elif existing is Existing.MERGE and table.is_numbered and is_single and are_twins:
-                shared[table.no] = self._shared_id(app, ours[0], theirs[0])
-        return shared
+        if self._session.state.existing not in (Existing.ASK, Existing.UNIDENTIFIED, Existing.MERGE):
+            return {}  # the file is known to be a copy, or gives up its rows
+        return {table.no: root_id for table in tables if (root_id := self._check_table(table)) is not None}
+
+    def _check_table(self, table: BoundTable) -> Any:
+        """Compare one table's top rows, and return the id of a root that both sides have, or None."""
+        app, is_merge = table.app, self._session.state.existing is Existing.MERGE
+        if is_merge and app.rules:  # the profile says which rows are one
+            return None
+        ours, theirs = self._top_rows(table)
+        if not (ours and theirs) or _share_unique_value(app, ours, theirs):
+            return None  # there will be only one set
+        keys = [row[app.key_names[0]] for row in ours]
+        is_single = len(ours) == len(theirs) == 1
+        are_twins = {_content(app, row) for row in ours} <= {_content(app, row) for row in theirs}
+        if self._knows_any(table, keys):
+            # With equal keys the roots become one row, except that a merge would give ours a new integer id.
+            would_be_doubled = is_merge and table.is_numbered and is_single and are_twins
+            return self._shared_id(app, ours[0], theirs[0]) if would_be_doubled else None
+        are_seeds = are_twins and all(map(is_time_or_random, keys))  # as an application creates them in a new database
+        if not is_merge:
+            self._ask_if_separate(app, keys, is_single=is_single, are_seeds=are_seeds)
+        elif is_single and are_seeds and len(self._parents(app)) <= 1:  # a row with more parents only links them
+            raise questions.about_second_root(app.name)
+        return None
 
     def _shared_id(self, table: AppTable, ours: Values, theirs: Values) -> Any:
         """Return the id of two twins that a merge should take for one row, or None. Raises QuestionError."""
         if ours == theirs or table.key_of(ours) != table.key_of(theirs) or self._parents(table):
-            return None
+            return None  # equal rows match anyway, and a row with a parent is no root
         if self._has_children(table) and not _tree_columns(table):  # they may be two sessions, each with its own rows
             raise questions.about_second_root(table.name)
         return ours[table.key_names[0]]
 
-    def _ask(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
+    def _ask_if_separate(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
         """Raise QuestionError if top rows whose keys the mesh lacks look like the initial rows of another database."""
         if is_single and (is_time_or_random(keys[0]) or self._has_children(table)):
             found = f"each have one root row in table {table.name!r}"

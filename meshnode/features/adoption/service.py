@@ -136,6 +136,7 @@ class AdoptionService:
         return await asyncio.to_thread(draft_profile, path_of(file, "file").absolute())
 
     async def release_file(self, file: str | Path | None = None) -> ReleasedView:
+        """Sync a file one last time and stop. One that is not adopted now only has the node's leftovers removed."""
         self._runtime.check_open()
         async with self._changing:
             path = await self._only_file() if file is None else path_of(file, "file").absolute()
@@ -196,7 +197,8 @@ class AdoptionService:
         # A file that the store has just left has no base yet, so a peer's edits would look like its own writes.
         files = await self._runtime.storage.read(adopted_files.read_all)
         just_moved = any(file.state.existing is Existing.CURRENT for file in files)
-        await self.flush(0 if self._runtime.running and not just_moved else math.inf)
+        can_finish_in_background = self._runtime.running and not just_moved
+        await self.flush(0 if can_finish_in_background else math.inf)  # even with 0, each file gets one round
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""

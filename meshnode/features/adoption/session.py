@@ -137,7 +137,8 @@ class Session:
                 adopted_files.save_state(tx, self.file_no, state)
             self.blocks = IdBlocks(slot_of(context.membership, context.site), file.options.id_block)
             self.mesh_id, self.now_ms = context.mesh_id, workspace.now_ms
-            self.is_announced &= self._policy_generation == context.policy_generation  # definitions name the class
+            if self._policy_generation != context.policy_generation:
+                self.is_announced = False  # the published definitions include each table's class, which may be new
             self._policy_generation = context.policy_generation
             mesh = workspace.mesh
             self.schema_generation, self.is_behind = mesh.generation, mesh.versions.any_ahead_of(self._version)

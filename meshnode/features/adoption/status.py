@@ -49,6 +49,7 @@ def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
             unasked = [name for name in file.state.local if not options.profile.is_local(name)]
             local = [name for name in unasked if not ledgers.is_tool_table(name, options)]
             usable = [each.name for each in schema.describe(db, local, options.profile)[0] if each.has_nullable_key]
+            # Earlier releases could not sync a table whose key allows nulls.
             if usable and options.whole and not options.nullable_keys:
                 problem = f"{path} has tables that can sync now, and do not: {', '.join(sorted(usable))}"
                 gaps.append((problem, "run `meshnode adopt` again with this file, on every device"))
@@ -80,7 +81,7 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
             with access.open_adopted(path, file) as db:
                 app_file.schema_version(db)
         except BusyError:
-            pass
+            pass  # a lock ends by itself
         except MeshError as error:
             problem = str(error)
         if problem:

@@ -120,7 +120,7 @@ def remove_old_store(db: sqlite3.Connection, tables: Sequence[AppTable], state: 
     """Drop a store that is still in a file, keeping its unsigned writes as notes. Needs the write lock."""
     if not app_file.has_table(db, "meshnode_log") or not app_file.has_table(db, "meshnode_meta"):
         return
-    if state.existing is Existing.CURRENT:
+    if state.existing is Existing.CURRENT:  # the store has just left this very file, so those writes are current
         for table in tables:
             key = ", ".join(f"k{at}" for at in range(len(table.key)))
             # The old capture table has only as many key columns as its widest table needed.
@@ -154,8 +154,8 @@ def _copy_store(source: Tx, tx: Tx) -> None:
 def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) -> list[_Key]:
     """Copy a table as its events describe it, and return the keys of the rows with a large value that stayed local.
 
-    The file's values stand in for events that have left the log, except for such a value, and for a row with unsigned
-    writes. Those would then look signed already.
+    Where an event has left the log, the file's value is copied instead. That must not happen to a value which was
+    never signed, or it would look signed: one in a row with unsigned writes, or one that was too large to sync.
     """
     key_names, sites = [column.name for column in table.key], SiteNumbers()
     create_store_table(
@@ -175,20 +175,26 @@ def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable, horizon: Hlc) 
     while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
         for key_bytes, state, withheld in page:
             key = queries.key_of(key_bytes)
-            if state.exists and withheld is None and table.resolves(key):
-                values = large_values.load_available(tx, lookup_values(tx, sites, state.columns)) | key
-                key_values = tuple(key[name] for name in key_names)
-                if key_values not in unsigned:
-                    found = dict(zip(names, source.execute(select, key_values).fetchone() or (), strict=False))
-                    if is_adopted and (too_large := _too_large(found, key_values)):
-                        found = {name: value for name, value in found.items() if name not in too_large}
-                        kept_local.append(key_values)
-                    values = {name: value for name, value in found.items() if name in state.columns} | values
-                else:  # a lost event that is fetched again fills its cell only if the cell has no clock
-                    known = {n: rank for n, rank in state.columns.items() if n in values or hlc_of_rank(rank) < horizon}
-                    packed = RowState(state.tombstone, state.upsert, known).pack()
-                    row_states.save(tx, [(table.no, key_bytes, packed, None)])
-                tx.execute(insert, [values.get(name) for name in names])
+            if not state.exists or withheld is not None or not table.resolves(key):
+                continue  # deleted, refused by a constraint, or left from an earlier primary key
+            values = large_values.load_available(tx, lookup_values(tx, sites, state.columns)) | key
+            key_values = tuple(key[name] for name in key_names)
+            if key_values in unsigned:
+                # Forget the ranks of the cells without a value, so that fetching their events again fills them.
+                # Events from before the horizon cannot be fetched.
+                ranks = {n: rank for n, rank in state.columns.items() if n in values or hlc_of_rank(rank) < horizon}
+                row_states.save(
+                    tx, [(table.no, key_bytes, RowState(state.tombstone, state.upsert, ranks).pack(), None)]
+                )
+            else:
+                in_file = dict(zip(names, source.execute(select, key_values).fetchone() or (), strict=False))
+                too_large = _too_large(in_file, key_values) if is_adopted else []
+                if too_large:
+                    kept_local.append(key_values)
+                for name, value in in_file.items():
+                    if name in state.columns and name not in too_large:
+                        values.setdefault(name, value)
+            tx.execute(insert, [values.get(name) for name in names])
         after = page[-1][0]
     return kept_local
 

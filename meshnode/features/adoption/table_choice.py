@@ -56,26 +56,38 @@ def choose(
             local[name] = schema.NOT_CHOSEN
     tables, reasons = schema.describe(db, {*names, *named} - local.keys(), options.profile)
     local.update(reasons)
+    # Fail if a table that the user has named cannot sync, or if none can.
     if refused := [f"table {name!r}: {why}" for name, why in local.items() if name in named or not tables]:
         raise RegistrationError(f"nothing was adopted; {'; '.join(refused)}")
     index_order.check(db, options.profile.collations)
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))
+    warnings = _check_parents(db, options, tables, local, left_out)
+    return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables, options.profile)])
+
+
+def _check_parents(
+    db: sqlite3.Connection,
+    options: FileOptions,
+    tables: list[AppTable],
+    local: dict[str, str],
+    left_out: Collection[str],
+) -> list[str]:
+    """Raise RegistrationError if a new table's parent cannot sync. Only warn about parents kept local on purpose."""
     lacking = missing_parents(db, [table.name for table in tables], local, options.profile)
     unable = {
         name: why for name, why in local.items() if why not in (schema.NOT_CHOSEN, BY_PROFILE) and name not in left_out
     }
     # Refusing would not stop a table that syncs already.
-    if unasked := [each for each in lacking if each.parent in unable and each.table not in options.tables]:
-        children = {each.table for each in unasked}
+    if blocking := [each for each in lacking if each.parent in unable and each.table not in options.tables]:
+        children = {each.table for each in blocking}
         added = {table.name for table in tables}.difference(options.tables)
         # Suggest all descendants at once, or each attempt would name the next generation.
         while further := missing_parents(db, added - children, children, options.profile):
             children.update(each.table for each in further)
-        raise RegistrationError(_half_schema_text(unasked, sorted(children), unable))
+        raise RegistrationError(_missing_parents_text(blocking, sorted(children), unable))
     # A guessed reference is no reason to doubt the profile.
     lacking = [each for each in lacking if not (each.evidence and local[each.parent] == BY_PROFILE)]
-    warnings = [f"{each.text}, which stays local, so other devices get rows without their parents" for each in lacking]
-    return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables, options.profile)])
+    return [f"{each.text}, which stays local, so other devices get rows without their parents" for each in lacking]
 
 
 def stated_reason(options: FileOptions, name: str) -> str:
@@ -106,7 +118,7 @@ def replace_warnings(db: sqlite3.Connection, choice: Choice, options: FileOption
     return [text] if links else []
 
 
-def _half_schema_text(lacking: Sequence[MissingParent], children: Sequence[str], reasons: Mapping[str, str]) -> str:
+def _missing_parents_text(lacking: Sequence[MissingParent], children: Sequence[str], reasons: Mapping[str, str]) -> str:
     """Explain that some tables refer to others which cannot sync, and name the flags that get past that."""
     parents = sorted({each.parent for each in lacking})
     found = [*(each.text for each in lacking), *(f"table {name!r} cannot sync: {reasons[name]}" for name in parents)]

@@ -37,6 +37,7 @@ class UnknownRows:
         )
 
     def _is_still_unknown(self, db: sqlite3.Connection, table: BoundTable) -> bool:
+        """Return whether the row that the last scan found is still in the file, and still missing from the store."""
         row_id = self._found.get(table.no)
         if row_id is None or app_file.read_row(db, table.app, [row_id]) is None:
             return False

@@ -117,7 +117,7 @@ class Step(NamedTuple):
         return self.is_error or self.wait is Wait.CLOSE
 
 
-class _UncheckedError(Exception):
+class _UncheckedReferencesError(Exception):
     """Takes a plan back until the file has been searched for undeclared references to the rows that it hides."""
 
     def __init__(self, plan: Plan, hidden: dict[str, set[Any]]) -> None:
@@ -137,8 +137,8 @@ class WorkingCopy:
         self._roots = RootChanges(self.session)
         self._rejected: dict[RowId, str] = {}  # the rows that the file refused in this checkout, with its errors
         self._question: tuple[object, QuestionError] | None = None  # the open question, and the state that raised it
-        self._ordered: object = None  # the schema version and stand-ins with which every index has been checked
-        self._unsigned = True  # the store may have captured rows to sign
+        self._checked_order: object = None  # the schema version and stand-ins with which every index has been checked
+        self._may_have_unsigned = True  # the store may have captured rows to sign
 
     @property
     def warnings(self) -> list[str]:
@@ -200,20 +200,21 @@ class WorkingCopy:
             numbered = (each for each in changed or () if each.has_blocks)
             overflowed = any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in numbered)
         is_migrated = version not in (None, session.state.version)
-        if is_migrated:
+        if is_migrated:  # sign its writes now, so that no later edit passes for part of it
             self._sign_all()
             session.run(lambda workspace: announce.end_migration(workspace, workspace.now_ms + 1))
         if is_migrated and was_behind:
             # Rows are about to stop waiting, but the tool may still be at work, as Django is with its permissions.
             session.wait_until_quiet(db, RECENT_MS / 1000)
             return Step(more=True)
-        if session.schema_generation != session.state.schema_generation:
+        if session.schema_generation != session.state.schema_generation:  # a member has published a schema change
             session.run(late_versions.keep_first_results)
-            self._unsigned |= session.update(follow_up.retry_waiting)
-        if not only_writes and self._sign():  # otherwise the plan is small, and shares the transaction
+            self._may_have_unsigned |= session.update(follow_up.retry_waiting)
+        if not only_writes and self._sign():  # ordinary writes are signed in the checkout's transaction instead
             return Step(more=True)
-        if captured:
+        if captured:  # a change of root folders may have waited for this capture
             self._roots.follow(db)
+        # Only a checkout moves a table whose ids have overflowed their block on to the next one.
         return self._update_file(db, force=overflowed or (is_new and captured), only_writes=only_writes)
 
     def _update_file(self, db: sqlite3.Connection, *, force: bool, only_writes: bool) -> Step:
@@ -225,7 +226,7 @@ class WorkingCopy:
         session, runtime_tables = self.session, self._runtime_tables
         if not only_writes:
             runtime_tables.follow(db)
-        force = force or runtime_tables.needs_new_position or self._notes_are_due()
+        force = force or runtime_tables.needs_new_position or self._must_clear_notes()
         plan = self._check_out(db, force=force, only_writes=only_writes)
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
@@ -264,6 +265,7 @@ class WorkingCopy:
         """
         session = self.session
         state = session.state
+        # Further writes do not answer a question about existing rows, but may answer one about missing rows.
         rows = None if session.is_matching else (session.schema_version, newest)
         asked = (session.options, state.existing, state.missing, state.position, rows)
         if self._question is not None and self._question[0] == asked:
@@ -275,7 +277,7 @@ class WorkingCopy:
         except QuestionError as question:
             self._question = (asked, question)
             raise
-        self._unsigned |= captured
+        self._may_have_unsigned |= captured
         return reader.changed if captured else None
 
     def _check_index_order(self, db: sqlite3.Connection) -> None:
@@ -291,17 +293,17 @@ class WorkingCopy:
         unchanged = [
             each.app.name
             for each in session.tables
-            if scope == self._ordered and each.app.number not in noted and not session.bindings[each.no].scan
+            if scope == self._checked_order and each.app.number not in noted and not session.bindings[each.no].scan
         ]
         if len(unchanged) < len(session.tables):
             index_order.check(db, stand_ins, skip={*unchanged, *session.state.local})
-        self._ordered = scope
+        self._checked_order = scope
 
     def _sign(self) -> bool:
         """Sign some captured rows, and return whether more remain."""
-        if self._unsigned or self.session.has_deferred:
-            self._count(self.session.run(self._sign_page))
-        return self._unsigned
+        if self._may_have_unsigned or self.session.has_deferred:
+            self._count_signed(self.session.run(self._sign_page))
+        return self._may_have_unsigned
 
     def _sign_page(self, workspace: Workspace) -> Signed:
         """Sign a page of rows, and remember when, in case they turn out to be part of a migration."""
@@ -310,9 +312,9 @@ class WorkingCopy:
             self.session.signed.append((clock, workspace.context.env.wall_ms()))
         return signed
 
-    def _count(self, signed: Signed) -> None:
+    def _count_signed(self, signed: Signed) -> None:
         """Update the counters and the progress report once a page of signed rows has committed."""
-        self._unsigned = signed.more
+        self._may_have_unsigned = signed.more
         self.signed += signed.events
         self.session.host.progress("signing", signed.rows, None)
 
@@ -323,7 +325,10 @@ class WorkingCopy:
     # --- Checkout
 
     def _check_out(self, db: sqlite3.Connection, *, force: bool, only_writes: bool) -> Plan:
-        """Plan without the lock, which is taken only if the file must change."""
+        """Write the next batch of the store's changes to the file. The write lock is taken only if there are any.
+
+        With `force`, the file gets a new position in any case.
+        """
         session = self.session
         plan, largest = self._plan(db, force=force, only_writes=only_writes)
         if session.state.planned is None:
@@ -333,7 +338,8 @@ class WorkingCopy:
             newest = app_file.last_note(db)
             if newest != session.state.note:  # the application wrote after the plan was made, so plan again
                 session.resolve_plan(committed=False)
-                if (newest or (0,))[0] - session.state.captured_to > _CAPTURED_UNDER_LOCK:
+                new_notes = (newest[0] if newest else 0) - session.state.captured_to
+                if new_notes > _CAPTURED_UNDER_LOCK:  # capturing them now would block the application for too long
                     return Plan(more=True)
                 self._capture(db, newest)
                 self._sign_all()
@@ -346,11 +352,15 @@ class WorkingCopy:
         return plan
 
     def _plan(self, db: sqlite3.Connection, *, force: bool, only_writes: bool = False) -> tuple[Plan, dict[int, int]]:
-        """Sign what is left, and return the plan and the store's largest id in each table. Raises QuestionError."""
+        """Sign what is left, and return the plan and the store's largest id in each table. Raises QuestionError.
+
+        A plan that hides rows is rolled back, and made again once the file has been searched for undeclared references
+        to them. The search cannot run inside the job, because the store's writer must not wait for the file.
+        """
         session, checked = self.session, dict[str, set[Any]]()
 
         def job(workspace: Workspace, state: FileState) -> tuple[Signed | None, Plan, dict[int, int]]:
-            signed = self._sign_page(workspace) if self._unsigned else None
+            signed = self._sign_page(workspace) if self._may_have_unsigned else None
             follow_up.restore_edits(workspace, state)
             if only_writes and not (force or pending_rows.exist(workspace.tx, session.file_no)):
                 return signed, Plan(), {}  # the last round left no repair or changeset waiting either
@@ -360,7 +370,7 @@ class WorkingCopy:
             state.waiting = sorted({*state.waiting, *plan.unmigrated})
             hidden = undeclared_references.hidden_keys(workspace, plan)
             if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):
-                raise _UncheckedError(plan, hidden)  # the store's writer must not wait for the file
+                raise _UncheckedReferencesError(plan, hidden)
             if not (plan.edits or force):
                 return signed, plan, {}
             state.planned = session.next_position(workspace, state.position)
@@ -369,13 +379,13 @@ class WorkingCopy:
         while True:
             try:
                 signed, plan, largest = session.update(job)
-            except _UncheckedError as unchecked:
+            except _UncheckedReferencesError as unchecked:
                 self._sign_all()  # a question must not hold up the file's own writes
                 undeclared_references.check_checkout(session, db, unchecked.plan.edits, unchecked.hidden)
                 checked.update(unchecked.hidden)
                 continue
             if signed is not None:
-                self._count(signed)
+                self._count_signed(signed)
                 plan.more |= signed.more
             return plan, largest
 
@@ -389,6 +399,7 @@ class WorkingCopy:
             index_order.check(db, session.options.profile.collations, skip={table.name for table in tables})
             checkout_schema.load(db, tables)
         edits = [edit.in_file() for edit in plan.edits]
+        # A row that is being hidden may return, so save its columns that do not sync.
         hidden = (edit for edit in edits if edit.table.local and not (edit.after or edit.deleted))
         if local := {edit.row: writer.read_local(db, edit, edit.table.local) for edit in hidden}:
             session.run(partial(keep_local_values, local))
@@ -413,7 +424,7 @@ class WorkingCopy:
         app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
         return True
 
-    def _notes_are_due(self) -> bool:
+    def _must_clear_notes(self) -> bool:
         """Return whether to force a checkout only to clear the notes, which may be many or name a forgotten row."""
         session = self.session
         count, at = session.state.note or (0, 0.0)
@@ -434,7 +445,8 @@ class WorkingCopy:
             except sqlite3.OperationalError as error:
                 if not app_file.needs_application_code(error):  # otherwise only the row itself can be erased
                     raise
-        if db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]:
+        is_busy = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
+        if is_busy:
             raise BusyError(f"a forgotten row remains in old pages while another program reads {self._path}")
         self.session.update(done)
 

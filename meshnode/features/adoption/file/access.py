@@ -99,10 +99,11 @@ class FileAccess:
         """
         if not reuse or access is Access.WHEN_CLOSED:
             self.close()
+        # An exclusive lock makes even a `LIVE` file wait until it is closed. Check now and then whether that has ended.
         if access is Access.LIVE and self._is_open and time.monotonic() >= self._since + self._timing.quiet_s:
             self._check_still_exclusive()
         self.is_alone = access is Access.WHEN_CLOSED or time.monotonic() < self._exclusive_until
-        return self._open_when_quiet() if self.is_alone else self._open_live(reuse=reuse)
+        return self._open_when_quiet() if self.is_alone else self._open_shared(reuse=reuse)
 
     def close(self) -> None:
         """Close the connection that the last round left open, if any."""
@@ -112,7 +113,7 @@ class FileAccess:
             cleanup.close()
 
     @contextmanager
-    def _open_live(self, *, reuse: bool) -> Iterator[sqlite3.Connection]:
+    def _open_shared(self, *, reuse: bool) -> Iterator[sqlite3.Connection]:
         """Open the file alongside the application. If it is locked, check whether it must be closed from now on."""
         self._is_open, self._stamp, self._since = False, None, -math.inf
         try:

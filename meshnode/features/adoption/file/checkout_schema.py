@@ -80,6 +80,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
         if steps:
             sql = f"CREATE TRIGGER {trigger.header} {'; '.join(steps)}; END"
             copies.append(_Copy(rowid, name, trigger.table, sql, writes))
+    # On a synced table, a trigger that only stops others is needless unless one of those writes.
     active = {each.table for each in copies if each.writes or each.table not in synced}
     return [each for each in copies if each.table in active], failed
 
@@ -98,12 +99,12 @@ def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iter
         db.executemany(
             "INSERT INTO main.sqlite_master (rowid, type, name, tbl_name, rootpage, sql)"
             " VALUES (?, 'trigger', ?, ?, 0, ?)",
-            (each[:4] for each in triggers),
+            ((each.rowid, each.name, each.table, each.sql) for each in triggers),
         )
         for name, sql in definitions.items():
             db.execute("UPDATE main.sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, name))
         db.execute("PRAGMA writable_schema = RESET")
-        db.execute("SELECT 1 FROM meshnode_position").fetchall()
+        db.execute("SELECT 1 FROM meshnode_position").fetchall()  # makes SQLite parse the edited schema
     finally:
         if db.in_transaction:
             db.execute("ROLLBACK TO meshnode_schema")

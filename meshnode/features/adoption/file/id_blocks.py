@@ -69,6 +69,7 @@ def has_overflowed(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) ->
     following = largest_id(db, table) + 1
     if blocks.owns(following) or not can_number(following):
         return False
+    # If the previous block's last id is unused, the application has jumped here with an id of its own choice.
     end_of_block = following // blocks.size * blocks.size - 1
     return bool(db.execute(f"SELECT 1 FROM {table.quoted} WHERE {table.key_condition}", (end_of_block,)).fetchall())  # noqa: S608
 

@@ -35,19 +35,22 @@ def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[Key
     columns = ", ".join(f"k{at}" for at in range(len(table.key)))
     notes = f"SELECT seq, at, kind, {columns} FROM meshnode_notes WHERE seq > ? AND tbl = ? ORDER BY seq"  # noqa: S608
     keys_of: dict[Key, list[Key] | None] = {}  # the keys that each row may have had at the start; None once deleted
-    deleted: tuple[tuple[int, float] | None, list[Key]] = (None, [])  # the last delete, and its row's keys
+    last_delete: tuple[int, float] | None = None  # its number and time
+    deleted_keys: list[Key] = []  # the keys that its row may have had at the start
     taken: set[Key] = set()
     for seq, at, kind, *values in db.execute(notes, (after, table.number)):
         key = table.key_in_mesh(values)
         if kind == DELETED:
-            deleted = ((seq, at), keys_of.get(key, [key]) or [])
+            last_delete = (seq, at)
+            deleted_keys = keys_of.get(key, [key]) or []
             keys_of[key] = None
         elif kind == INSERTED:
             keys_of[key] = keys_of.get(key) or []  # REPLACE continues the row
         else:
-            before = deleted[1] if deleted[0] == (seq - 1, at) else []
-            if before and keys_of.get(key) is not None:
+            follows_delete = last_delete == (seq - 1, at)
+            moved_from = deleted_keys if follows_delete else []
+            if moved_from and keys_of.get(key) is not None:
                 taken.add(key)
-            keys_of[key] = [*(keys_of.get(key, [key]) or ()), *before]
+            keys_of[key] = [*(keys_of.get(key, [key]) or ()), *moved_from]
     changes = (KeyChange(key, [k for k in had or () if k != key], key in taken) for key, had in keys_of.items())
     return [each for each in changes if each.former]

@@ -45,7 +45,7 @@ _LOOKS_LIKE_LEDGER: Final = re.compile(
 )
 _ABOUT_DATABASE: Final = re.compile(r"schema|^_|^(db|database|app|sql|sqlite)_?(migrat|upgrade|version)")
 # The words in the names of a ledger's columns: those that few other tables have, ids and times, and descriptions.
-_TELLING: Final = re.compile(
+_TYPICAL: Final = re.compile(
     r"migration|.*\b(batch|checksum|script|sql|up|dirty|applied|executed|installed|run on)\b.*"
 )
 _NUMBERING: Final = re.compile(
@@ -92,17 +92,19 @@ def with_new_ledgers(
 ) -> FileOptions:
     """Return the options with every ledger that the file has now.
 
-    `steps` are those of the members' versions. They show what an earlier release counts as a ledger, which overrules
-    the choice of a table that has not synced yet. `unmatched` has those tables.
+    `steps` are those of the members' versions, so a table that lists one is a ledger for them. It then becomes one here
+    even if it was chosen to sync, provided that it is among the `unmatched` tables, which have not synced yet.
     """
-    if options.ledgers is None:
+    if options.ledgers is None:  # adopted by an earlier release
         return options
-    found = [
-        name
-        for name in _candidates(db, options)
-        if name not in options.ledgers and (name not in options.tables or name in unmatched)
-        if (name not in options.tables and _is_ledger(db, name)) or _has_steps(db, name, steps)
-    ]
+    found = []
+    for name in (each for each in _candidates(db, options) if each not in options.ledgers):
+        if name in options.tables:
+            is_ledger = name in unmatched and _has_steps(db, name, steps)
+        else:
+            is_ledger = _is_ledger(db, name) or _has_steps(db, name, steps)
+        if is_ledger:
+            found.append(name)
     tables = [name for name in options.tables if name not in found]
     return replace(options, ledgers=[*options.ledgers, *found], tables=tables)
 
@@ -136,13 +138,14 @@ def _is_ledger(db: sqlite3.Connection, table: str) -> bool:
         return bool(_query(db, table))
     types = _column_types(db, table)
     words = {name: " ".join(split_words(name)) for name in types}
-    telling = [name for name in types if _TELLING.fullmatch(words[name])]
-    others = [name for name in types if name not in telling and not _NUMBERING.fullmatch(words[name])]
-    foreign = [name for name in others if not _DESCRIBING.fullmatch(words[name])]
+    typical = [name for name in types if _TYPICAL.fullmatch(words[name])]
+    others = [name for name in types if name not in typical and not _NUMBERING.fullmatch(words[name])]
+    unusual = [name for name in others if not _DESCRIBING.fullmatch(words[name])]
     # Foreign keys, or many columns that no ledger has, mean application data.
-    if foreign_keys.declared(db, table) or (len(foreign) > 1 and 2 * len(foreign) >= len(types)):
+    if foreign_keys.declared(db, table) or (len(unusual) > 1 and 2 * len(unusual) >= len(types)):
         return False
-    if telling or not others or types == _TYPEORM or _ABOUT_DATABASE.search(fold(table)):
+    # It has a column such as `checksum`, only ids and times, TypeORM's layout, or a name such as `schema_version`.
+    if typical or not others or types == _TYPEORM or _ABOUT_DATABASE.search(fold(table)):
         return True
     return any(_names_migrations(db, table, name) for name in others)
 

@@ -58,20 +58,21 @@ class _Link:
     def park(self, parent: Values, number: int) -> Any:
         """Detach a parent's children, and return the value under which they wait."""
         values = self._values(parent)
-        spot = str(number).encode() if isinstance(values[0], bytes) else number  # a STRICT table checks the type
-        self._execute(f"UPDATE {self._table} SET {self._columns[0]} = ? WHERE {self._where}", [spot, *values])  # noqa: S608
-        return spot
+        placeholder = str(number).encode() if isinstance(values[0], bytes) else number  # a STRICT table checks the type
+        self._execute(f"UPDATE {self._table} SET {self._columns[0]} = ? WHERE {self._where}", [placeholder, *values])  # noqa: S608
+        return placeholder
 
-    def attach(self, spot: Any, parent: Values) -> None:
+    def attach(self, placeholder: Any, parent: Values) -> None:
         """Give the waiting children a parent, except those that a UNIQUE index then refuses."""
         values = ", ".join(f"{name} = ?" for name in self._columns)
         sql = f"UPDATE OR IGNORE {self._table} SET {values} WHERE {self._columns[0]} = ?"  # noqa: S608
-        self._execute(sql, [*self._values(parent), spot])
+        self._execute(sql, [*self._values(parent), placeholder])
 
     def _values(self, parent: Values) -> list[Any]:
         return [*map(parent.get, self.parent_columns)]
 
     def _execute(self, sql: str, values: Sequence[Any]) -> list[Any]:
+        """Run a statement. A table that only the application's own functions or collations can use is left alone."""
         try:
             return self._db.execute(sql, values).fetchall()
         except sqlite3.OperationalError as error:
@@ -98,7 +99,7 @@ def following_parents(
     parked, numbers = [], count(_PARKED, -1)
     for link, edit, old, new in changes:
         if new and differing(old, new, link.parent_columns):
-            if link.key.on_update in _CLEARS and not edit.is_remapped:
+            if link.key.on_update in _CLEARS and not edit.is_remapped:  # ON UPDATE does not apply to renumbering
                 link.apply(link.key.on_update, old)
             elif link.has_children(old):
                 parked.append((link, link.park(old, next(numbers)), old, new))
@@ -108,10 +109,10 @@ def following_parents(
     for link, edit, old, _ in changes:
         if edit.deleted:
             link.apply(link.key.on_delete, old)
-    for link, spot, _, new in parked:
-        link.attach(spot, new)
-    for link, spot, old, _ in parked:  # the new parent already has such a child
-        link.attach(spot, old)
+    for link, placeholder, _, new in parked:
+        link.attach(placeholder, new)
+    for link, placeholder, old, _ in parked:  # those that a UNIQUE index refused get their old reference back
+        link.attach(placeholder, old)
 
 
 def _loses_value(edit: Edit) -> bool:
@@ -139,7 +140,7 @@ def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile)
         wanted = key.parent_columns or tuple(map(fold, parent.key_names))
         if len(wanted) == len(key.columns) and {*wanted} <= {*map(fold, parent.names)}:
             found.append(key._replace(parent_columns=wanted))
-    for link in found:  # it grows
+    for link in found:  # the loop also visits the links that it appends, and so follows whole chains
         found += [each for key in keys if (each := _through(db, key, link)) and each not in found]
     return [_Link(db, key, parents[key.parent]) for key in found]
 

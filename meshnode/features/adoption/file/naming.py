@@ -49,19 +49,20 @@ class ColumnName:
         subject = [word for word in words if word not in _ID_WORDS] or words
         self.type_column = f"{subject[0]}type"  # the name of one that would say which table it refers to
         self._is_person = subject[-1] in _PERSON_ROLES
+        # What may be a table's name: `album` in `album_id`, in `album_no`, and in `first_album`.
         self._subjects = {letters, letters.removesuffix("id"), "".join(subject)}
-        self._counted = "".join(words[:-1]) if last in _NUMBER_WORDS else None
-        self._last = subject[-1].removesuffix("id") if len(subject) > 1 and not self.is_plural else None
+        self._before_number = "".join(words[:-1]) if last in _NUMBER_WORDS else None
+        self._last_word = subject[-1].removesuffix("id") if len(subject) > 1 and not self.is_plural else None
 
     def match(self, table: TableName, *, is_own: bool = False) -> Match:
         """Compare the name with a table's. `is_own` says that the column belongs to that table."""
         if is_own and "parent" in self._subjects:
             return Match.WHOLE
-        if not self._subjects.isdisjoint(table.stems) or self._counted in table.stems:
+        if not self._subjects.isdisjoint(table.stems) or self._before_number in table.stems:
             return Match.NONE if is_own else Match.WHOLE  # `tags.tag` is the tag itself
         if not self._subjects.isdisjoint(table.model_stems):
             return Match.NONE if is_own else Match.MODEL
-        return Match.LAST_WORD if self._last in table.stems or self._last in table.model_stems else Match.NONE
+        return Match.LAST_WORD if self._last_word in table.stems or self._last_word in table.model_stems else Match.NONE
 
     def suggests(self, table: TableName) -> bool:
         """Return whether the name abbreviates a table's, or is a role that its rows could play."""

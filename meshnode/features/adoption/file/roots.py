@@ -46,7 +46,8 @@ def recorded(db: sqlite3.Connection) -> Roots:
 def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, folders: Mapping[str, str]) -> Roots:
     """Return the roots that the profile gives to these tables. A reference to a path has that path's root."""
     found: dict[tuple[str, str], Root] = {}
-    names, keys = {}, {}
+    names = {}  # the spelling of each table and column, by their case-folded names
+    keys = {}  # the key columns of each table
     for table in tables if folders else ():
         columns = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main') ORDER BY pk", (table,)).fetchall()
         keys[fold(table)] = [name for name, in_key in columns if in_key] or [*profile.table(table).key]
@@ -81,10 +82,10 @@ def move(db: sqlite3.Connection, roots: Roots, synced: Sequence[AppTable]) -> No
             ((encoding,),) = db.execute("PRAGMA encoding").fetchall()
             db.create_function("meshnode_moved", 2, partial(_moved, old, root, encoding))
             app = by_name.get(table)
-            keys = app and app_file.count_rows(db, app)
+            distinct_keys = app and app_file.count_rows(db, app)
             try:
                 _update(db, table, column)
-                if app and app_file.count_rows(db, app) != keys:  # no index enforces a loose key
+                if app and app_file.count_rows(db, app) != distinct_keys:  # a profile's key may have no index
                     raise sqlite3.IntegrityError(f"a key of table {table!r} would repeat")
             except sqlite3.IntegrityError as error:
                 raise PathsClashError(
@@ -105,6 +106,7 @@ def record(db: sqlite3.Connection, roots: Roots) -> None:
 
 
 def _update(db: sqlite3.Connection, table: str, column: str, condition: str = "1") -> None:
+    """Rewrite a column with the SQL function `meshnode_moved`, which gives null for a path that stays."""
     name = quote(column)
     moved = f"meshnode_moved(typeof({name}), CAST({name} AS BLOB))"  # Python refuses text that is not UTF-8
     db.execute(f"UPDATE OR ABORT main.{quote(table)} SET {name} = {moved} WHERE {condition} AND {moved} NOT NULL")  # noqa: S608

@@ -45,7 +45,7 @@ class RowChecks:
     @property
     def missing_code(self) -> set[str]:
         """The functions and collations in the table's definition that only the application has."""
-        _ = self._scratch
+        _ = self._scratch  # creating the copy fills `_stubbed`
         return self._stubbed
 
     def problem(self, row: Mapping[str, Any]) -> str:
@@ -103,6 +103,7 @@ class RowChecks:
         return True
 
     def _default(self, column: Column) -> Any:
+        """Evaluate a column's default by inserting a row into a temporary table. Return None if SQLite cannot."""
         # SQLite reports a default without its parentheses, and reads a bare name as a string.
         for default in (f"({column.default})", column.default):
             with suppress(sqlite3.OperationalError):
@@ -136,4 +137,5 @@ class RowChecks:
 
 
 def _unavailable(*_arguments: Any) -> None:
+    """Stand in for a missing SQL function, so that only the expressions which call it fail."""
     raise NotImplementedError

@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshnode.errors import RegistrationError
 from meshnode.features.adoption.file import foreign_keys, newer_sqlite, roots, sql_text, unique_rules
@@ -31,6 +31,17 @@ LEDGER: Final = "it records which migrations ran on this device"
 _SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
 _ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _NUMERIC: Final = (Affinity.INTEGER, Affinity.NUMERIC)
+
+
+class _ColumnInfo(NamedTuple):
+    """A row of `pragma_table_xinfo`."""
+
+    name: str
+    type: str
+    not_null: int
+    default: str | None
+    key_place: int  # in the primary key, from 1; 0 for other columns
+    is_generated: int
 
 
 def application_tables(db: sqlite3.Connection) -> list[str | UnreadableText]:
@@ -76,8 +87,9 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     rows = db.execute(
         "SELECT name, type, \"notnull\", dflt_value, pk, hidden FROM pragma_table_xinfo(?, 'main')", (name,)
     ).fetchall()
-    stored = {row[0]: column_of(row, strict=bool(strict)) for row in rows if not row[5]}  # without generated columns
-    declared_key = tuple(row[0] for row in sorted(rows, key=lambda row: row[4]) if row[4])
+    columns = [_ColumnInfo(*row) for row in rows]
+    stored = {each.name: column_of(each, strict=bool(strict)) for each in columns if not each.is_generated}
+    declared_key = tuple(each.name for each in sorted(columns, key=lambda each: each.key_place) if each.key_place)
     stated = profile.table(name)
     stand_ins = {
         each.upper(): stand_in for each, stand_in in profile.collations.items() if each.upper() not in BUILT_IN
@@ -90,21 +102,22 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         if rowid_key:
             _check_unreferenced(db, name, declared_key[0], profile)
             del stored[declared_key[0]]
-        rowid = declared_key[0] if rowid_key else _rowid_name({fold(row[0]) for row in rows})
+        rowid = declared_key[0] if rowid_key else _rowid_name({fold(each.name) for each in columns})
         rowid_key, declared_key = False, ()
     if rowid_key:
         uniques.append(Unique((quote(declared_key[0]),), ("BINARY",), declared_key, is_key=True))
     key = _stated_key(stated.key, uniques, stored) if rowid else _choose_key(uniques, stored)
     assert key.columns is not None
     others = [each for each in uniques if (each.terms, each.collations) != (key.terms, key.collations)]
+    # The words in the expressions of generated columns, of CHECK constraints and of unique indexes.
     generated = sql_text.computed_names(sql, "AS")
     checked = sql_text.computed_names(sql, "CHECK")
     claimed = sql_text.names_in(" ".join(part or "" for each in others for part in (*each.terms, each.condition)))
-    derived = {fold(row[0]) for row in rows if row[5]}
+    generated_columns = {fold(each.name) for each in columns if each.is_generated}
 
     def read_by(words: set[str]) -> frozenset[str]:
         """Return the stored columns that these words name, directly or perhaps through a generated column."""
-        words = words | generated if words & derived else words
+        words = words | generated if words & generated_columns else words
         return frozenset(column for column in stored if fold(column) in words)
 
     local = {column: stored[column] for column in stated.local_columns if column in stored}
@@ -121,16 +134,16 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         rowid_key=rowid_key,
         checked=read_by(checked).difference(local),
         claimed=read_by(claimed),
-        needs_evaluation=bool(checked or strict or derived),
+        needs_evaluation=bool(checked or strict or generated_columns),
         has_nullable_key=not (declared_key or all(stored[column].not_null for column in key.columns)),
         stand_ins=stand_ins,
         local=local,
         rowid=rowid,
-        has_loose_key=len(others) == len(uniques),
+        has_loose_key=len(others) == len(uniques),  # the key is none of the indexes
     )
     _check_names(table)
     _check_writable(db, table)
-    if derived and (missing := generated.intersection(map(fold, RowChecks(table).missing_code))):
+    if generated_columns and (missing := generated.intersection(map(fold, RowChecks(table).missing_code))):
         if needed := newer_sqlite.needed_for(min(missing)):
             raise RegistrationError(f"the function {min(missing)} of a generated column needs {needed}")
         raise RegistrationError(f"a generated column needs the application's own function {min(missing)}")

@@ -172,6 +172,11 @@ def uninstall(db: sqlite3.Connection) -> None:
     _set_key_indexes(db, read_catalog(db), ())
     for name in _OWN_TABLES:
         db.execute(f"DROP TABLE IF EXISTS main.{name}")
+    _remove_all_autoincrement(db)
+
+
+def _remove_all_autoincrement(db: sqlite3.Connection) -> None:
+    """Remove each AUTOINCREMENT that adoption added, and `sqlite_sequence` unless the application needs it."""
     edited = "FROM sqlite_master WHERE type = 'table' AND instr(sql, ?)"
     if not db.execute(f"SELECT 1 {edited}", (AUTOINCREMENT,)).fetchall():
         return
@@ -284,6 +289,7 @@ def _has_triggers(catalog: Catalog, table: AppTable) -> bool:
 def _running_earlier(catalog: Catalog, table: AppTable) -> list[str]:
     """Return the application's triggers that run between a write to the table and one of its capture triggers."""
     own, name = _triggers(table), sql_text.fold(table.name)
+    # The catalog ends with the triggers, oldest first. Those after the first capture trigger are newer, and run first.
     newer = dropwhile(lambda key: key[1] not in own, catalog)
     found = (catalog[key] for key in newer if not is_capture_trigger(key[1]))
     texts = (sql if isinstance(sql, str) else bytes(sql).decode(errors="replace") for sql in found)

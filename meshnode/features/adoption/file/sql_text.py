@@ -101,6 +101,7 @@ def written_tables(create_trigger: str) -> set[str]:
     tokens = list(dropwhile(lambda token: token.word != "ON", _tokens(create_trigger)))
     names = set[str]()
     for at, (token, following) in enumerate(pairwise(tokens)):
+        # How far ahead the name is: `INTO name`, `DELETE FROM name`, `UPDATE OR IGNORE name` or `UPDATE name`.
         distance = {"INTO": 1, "DELETE": 2, "UPDATE": 3 if following.word == "OR" else 1}.get(token.word)
         if distance is not None and following.word != "SET":  # DO UPDATE SET has no table of its own
             names.update(each.name for each in tokens[at + distance : at + distance + 1])
@@ -187,9 +188,12 @@ def equated_columns(
     for at, token in enumerate(tokens):
         is_subquery = token.word == "IN" and names[at + 1 : at + 3] == ["(", "select"]
         if token.word == "=" or is_subquery:
-            right = at + (3 if is_subquery else 2 if names[at + 1] == "=" else 1)
+            operator_tokens = 3 if is_subquery else 2 if names[at + 1] == "=" else 1  # `IN (SELECT`, `==` or `=`
+            right = at + operator_tokens
+            if names[right + 1] == ".":  # skip the qualifier of `table.column`
+                right += 2
             one = column_at(at - 1)
-            other = column_at(right + 2 * (names[right + 1] == "."), is_selected=is_subquery)
+            other = column_at(right, is_selected=is_subquery)
             if one and other and one != other:
                 yield one, other
 
@@ -198,8 +202,9 @@ def autoincrement_offset(create_table: str) -> int:
     """Return where AUTOINCREMENT belongs in the definition of a table whose key is a rowid alias."""
     tokens = _tokens(create_table)
     at = next(at for at, token in enumerate(tokens) if token.word == "PRIMARY") + 1
-    if tokens[at + 1].word == "(":
+    if tokens[at + 1].word == "(":  # PRIMARY KEY (id AUTOINCREMENT)
         return tokens[_closing(tokens, at + 1) - 1].end
+    # id INTEGER PRIMARY KEY [ASC] [ON CONFLICT action] AUTOINCREMENT
     if tokens[at + 1].word == "ASC":
         at += 1
     if tokens[at + 1].word == "ON":

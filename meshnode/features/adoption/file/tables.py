@@ -182,7 +182,10 @@ class AppTable:
 
     @cached_property
     def key_condition(self) -> str:
-        """A WHERE condition that finds a row by its key, with the key's own collations."""
+        """A WHERE condition that finds a row by its key, with the key's own collations.
+
+        If no index keeps the key unique, it finds only the first such row, which is the one that syncs.
+        """
         key = self.uniques[0]
         terms = zip(key.terms, key.collations, strict=True)
         equal = " AND ".join(f"{term} = ? COLLATE {quote(name)}" for term, name in terms)

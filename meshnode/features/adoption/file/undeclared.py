@@ -119,7 +119,10 @@ class Suspects:
         return [each for each, is_plausible in self._found if is_plausible]
 
     def referring_to(self, keys: ValueSets, only_if_likely: Collection[str] = ()) -> list[Suspect]:
-        """Return the suspects that hold one of these keys of a table that they may refer to."""
+        """Return the suspects that hold one of these keys of a table that they may refer to.
+
+        For the tables in `only_if_likely`, a suspect counts only if that table is its likely parent.
+        """
         return [
             each
             for each, _ in self._found
@@ -136,6 +139,7 @@ class Suspects:
 
     @cached_property
     def _found(self) -> list[tuple[Suspect, bool]]:
+        """Each column that has a clue, and whether it is plausible enough for a question."""
         found = []
         for column in self._undeclared_columns():
             clues = self._direct_clues(column)
@@ -171,15 +175,17 @@ class Suspects:
             match = naming.match(parent.naming, is_own=parent is table)
             if is_primary and match is not Match.WHOLE:  # a key refers to another only in a one-to-one relation
                 continue
-            if not (name in compared or (match and (parent.key or (naming.is_id and parent is not table)))):
+            # A table without a single key column can only be meant by a name that clearly says "id".
+            can_be_parent = parent.key or (naming.is_id and parent is not table)
+            if name not in compared and not (match and can_be_parent):
                 continue
             keys = self._keys_among(parent, {*map(as_integer, values), *values})
             if values and parent.key:
                 is_plausible, is_likely = bool(keys), 2 * len(keys) >= len(values)
-            else:  # `discogs_album_id` needs values to back it
+            else:  # with no values to check, `album_id` is clear enough, but `discogs_album_id` is not
                 is_clear = match >= Match.MODEL and (naming.is_id or (match is Match.WHOLE and not naming.is_plural))
                 is_plausible = is_likely = (name in compared or is_clear) and _is_comparable(column, parent)
-            evidence = [compared.get(name, ""), "its name" * bool(match), _count(keys, values, parent)]
+            evidence = [compared.get(name, ""), "its name" * bool(match), _matches_text(keys, values, parent)]
             clues[name] = _Clue((is_likely, name in compared, match, len(keys)), evidence, is_likely, is_plausible)
         return clues
 
@@ -199,13 +205,13 @@ class Suspects:
         keys = self._keys_among(parent, {*map(as_integer, values), *values})
         if not (keys or _is_comparable(column, parent)):
             return None
-        evidence = ["its name suggests ids", _count(keys, values, parent)]
+        evidence = ["its name suggests ids", _matches_text(keys, values, parent)]
         if values:
             is_likely = len(keys) == len(values) or any(map(_is_rare, keys))
         else:
             is_likely = naming.abbreviates(parent.naming) and "int" in table.types[column.name]
         siblings = ("".join(split_words(each)).removesuffix("id") for each in table.types)
-        if not {naming.type_column, "contenttype"}.isdisjoint(siblings):
+        if not {naming.type_column, "contenttype"}.isdisjoint(siblings):  # as `entity_type` beside `entity_id`
             is_likely, evidence = False, [*evidence, "but another column may say which table it means"]
         is_related = parent is not table and not parent.naming.stems.isdisjoint(table.naming.words)
         score = (is_likely, len(keys), naming.suggests(parent.naming), is_related, parent is not table)
@@ -215,11 +221,12 @@ class Suspects:
         """Judge a possible parent by a column's values alone. Rare values are good evidence, and small ones weak."""
         table, values = column.table, column.values
         keys = self._keys_among(parent, values)
-        evidence = [_count(keys, values, parent)]
+        evidence = [_matches_text(keys, values, parent)]
         if any(map(_is_rare, keys)) and 2 * len(keys) >= len(values):
             is_likely = len(keys) > 1 or int not in map(type, keys)  # one time may equal an id that is a time
             return _Clue((is_likely, len(keys)), evidence, is_likely)
         in_bulk = len(keys) == len(values) >= (1 if column.name in table.indexed else _BULK)
+        # A table that declares some foreign keys has probably declared them all.
         if in_bulk and parent is not table and not table.declared:
             return _Clue((False, len(keys)), [*evidence, "as small numbers often are"], is_likely=False)
         return None
@@ -268,7 +275,7 @@ def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
     return Suspect(column.table.name, column.name, (*parents,), likely, ", ".join(evidence), equals), best.is_plausible
 
 
-def _count(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
+def _matches_text(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
     return f"{len(keys)} of {len(values)} values are keys of {parent.name}" if values and parent.key else ""
 
 

@@ -41,7 +41,8 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
     if stated.ids is Ids.DENSE and table.rowid_key:
         rules.append(UniqueRule(table.key_names, OnClash.RENUMBER))
     uniques, claimed = list(table.uniques), set(table.claimed)
-    # A reference has no token unless it names a key, so it would not say which of two rows to follow.
+    # These columns cannot be renumbered, so a clash just hides a row: foreign keys, and non-key columns that others
+    # refer to, because such a reference would not say which of the two rows to follow.
     fixed = {name for each in targets if not each.is_key for name in each.columns or ()}.difference(table.key_names)
     fixed.update(name for each in table.references for name in each.columns)
     latest = tuple(name for name in table.columns if stated.merge.get(name) is MergeRule.LATEST)
@@ -51,11 +52,11 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
             can_move = rule.columns and rule.columns[-1] not in fixed
             action = {**action, "counter": rule.columns[-1], "incidental": latest} if can_move else {}
         terms = tuple(map(quote, rule.columns))
-        complete = () if rule.where else ((at, each) for at, each in enumerate(table.uniques) if each.columns)
-        declared = [at for at, each in complete if {*each.terms} == {*terms}]
-        for at in declared if action else ():
-            uniques[at] = _as_rule(table.uniques[at], **action)
-        if not declared:
+        same_columns = [at for at, each in enumerate(table.uniques) if each.columns and {*each.terms} == {*terms}]
+        if same_columns and not rule.where:  # SQLite enforces it already
+            for at in same_columns if action else ():
+                uniques[at] = _as_rule(table.uniques[at], **action)
+        else:
             where = tuple(sorted(rule.where.items()))
             unique = Unique(terms, ("BINARY",) * len(terms), rule.columns, repr(where) if where else None)
             uniques.append(_as_rule(unique, **action, where=where, is_declared=False))

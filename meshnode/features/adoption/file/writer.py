@@ -75,25 +75,24 @@ def read_local(db: sqlite3.Connection, edit: Edit, names: Collection[str]) -> Va
 
 
 def _with_local(db: sqlite3.Connection, edits: Sequence[Edit]) -> list[Edit]:
-    """Give each row that is inserted the local values of the row that it continues."""
-    continued = {
-        (edit.table.name, edit.table.key_of(heir)): edit
-        for edit in sorted(edits, key=lambda edit: edit.moves)  # a row's own values come before a duplicate's
-        if (edit.table.local or edit.table.rowid) and (heir := _heir(db, edit))
-    }
-
-    def completed(edit: Edit) -> Edit:
+    """Give each row that is inserted the rowid and unsynced columns of the deleted row that it replaces."""
+    replaced: dict[tuple[str, tuple[Any, ...]], Edit] = {}  # by the table and key of the replacement
+    for edit in sorted(edits, key=lambda edit: edit.moves):  # a row's own values override those of a duplicate
+        if (edit.table.local or edit.table.rowid) and (replacement := _replacement(db, edit)):
+            replaced[edit.table.name, edit.table.key_of(replacement)] = edit
+    completed = list(edits)
+    for at, edit in enumerate(edits if replaced else ()):
         table = edit.table
-        old = continued.get((table.name, table.key_of(edit.after))) if edit.after and not edit.local else None
-        return edit._replace(local=read_local(db, old, [*table.local, *filter(None, [table.rowid])])) if old else edit
+        if edit.after and not edit.local and (old := replaced.get((table.name, table.key_of(edit.after)))):
+            names = [*table.local, table.rowid] if table.rowid else [*table.local]
+            completed[at] = edit._replace(local=read_local(db, old, names))
+    return completed
 
-    return [*map(completed, edits)] if continued else [*edits]
 
-
-def _heir(db: sqlite3.Connection, edit: Edit) -> Values | None:
+def _replacement(db: sqlite3.Connection, edit: Edit) -> Values | None:
     """Return the row that inherits the unsynced columns of one that an edit deletes from the file, or None."""
     if edit.after:
-        return edit.after if edit.moves else None
+        return edit.after if edit.moves else None  # it is deleted and inserted again, or else only updated
     # A table's only row holds settings, and stays the same row when a new file takes the mesh's.
     second = f"SELECT 1 FROM {edit.table.quoted} LIMIT 1 OFFSET 1"  # noqa: S608
     return edit.before if edit.deleted and not db.execute(second).fetchall() else edit.successor
@@ -124,6 +123,10 @@ def _delete(db: sqlite3.Connection, edit: Edit) -> None:
 
 
 def _update(db: sqlite3.Connection, edit: Edit) -> None:
+    """Write a row's changed columns.
+
+    If no index enforces the key, only the first row with each key syncs, so a row with a new key must become that.
+    """
     table = edit.table
     before = edit.before or {}
     after = edit.after or {}

@@ -34,11 +34,8 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
         if new.key != old.key and set(new.key) != set(binding.key):
             return f"table {binding.name!r} already syncs with the key ({', '.join(binding.key)}), which cannot change"
         for column, root in old.paths.items():
-            if (
-                column in (*binding.key, *binding.columns)
-                and column not in new.local_columns
-                and new.paths.get(column) != root
-            ):
+            keeps_syncing = column in (*binding.key, *binding.columns) and column not in new.local_columns
+            if keeps_syncing and new.paths.get(column) != root:
                 return f"the paths in {binding.name}.{column} already sync relative to the root {root!r}"
         if in_key := set(new.local_columns).intersection(binding.key):
             return f"the column {binding.name}.{min(in_key)} cannot be local, because it identifies the rows"

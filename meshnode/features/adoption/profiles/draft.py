@@ -75,9 +75,11 @@ def _file_lines(db: sqlite3.Connection, path: Path, drafts: Sequence[_TableDraft
     ((application_id,),) = db.execute("PRAGMA main.application_id").fetchall()
     signs = f"application_id = {application_id}, " if application_id else ""
     yield f"recognize = {{ {signs}tables = {_list(main[:_SIGNS])} }}"
-    yield _optional('access = "when-closed"', "if the application locks the file, or keeps its rows in memory")
+    yield _commented_out('access = "when-closed"', "if the application locks the file, or keeps its rows in memory")
     used = [each.name for each in drafts if each.name in main[:1] or not (each.references or each.local_evidence)]
-    yield _optional(f"new_if_empty = {_list(used)}", "name every table that is empty in a new database, and no other")
+    yield _commented_out(
+        f"new_if_empty = {_list(used)}", "name every table that is empty in a new database, and no other"
+    )
 
 
 def _delete_logs(db: sqlite3.Connection) -> set[str]:
@@ -98,7 +100,9 @@ def _collation_lines(db: sqlite3.Connection, tables: Sequence[str]) -> Iterator[
     sql = "SELECT lower(coll) FROM pragma_index_list(?, 'main') AS i, pragma_index_xinfo(i.name, 'main')"
     used = {str(name) for table in tables for (name,) in db.execute(sql, (table,))}
     for name in sorted(used - {"binary", "nocase", "rtrim"}):
-        yield _optional(f'collations.{_key(name)} = "casefold"', "if the application's collation only ignores case")
+        yield _commented_out(
+            f'collations.{_key(name)} = "casefold"', "if the application's collation only ignores case"
+        )
 
 
 class _TableDraft:
@@ -131,19 +135,19 @@ class _TableDraft:
 
     def lines(self) -> Iterator[str]:
         if self.local_evidence:
-            yield _optional("local = true", self.local_evidence)
+            yield _commented_out("local = true", self.local_evidence)
         elif state := [name for name in self._plain if _is_named(name, _DEVICE_STATE)]:
-            yield _optional(f"local_columns = {_list(state)}", "the name suggests the state of one device")
+            yield _commented_out(f"local_columns = {_list(state)}", "the name suggests the state of one device")
         if not self._key:
             yield self._key_line()
         for each in self._suspects:
             setting = f"references.{_key(each.column)} = {_text(literal(each.likely or each.parents[0]))}"
             doubt = f'{each.evidence}; write "" if it is no reference'
-            yield _line(setting, each.evidence) if each.likely and not self._is_log else _optional(setting, doubt)
+            yield _line(setting, each.evidence) if each.likely and not self._is_log else _commented_out(setting, doubt)
         if rules := list(self._unique_rules()):
             yield from ("unique = [", *(f"    {each}" for each in rules), "]")
         if pairs := [*map(_list, self._dated_values())]:
-            yield _optional(f"together = [{', '.join(pairs)}]", "the names suggest a value and when it was set")
+            yield _commented_out(f"together = [{', '.join(pairs)}]", "the names suggest a value and when it was set")
         for name in self.columns:
             yield from self._column_lines(name)
 
@@ -162,7 +166,7 @@ class _TableDraft:
             choices.insert(0, tuple(self.columns))
         key = next(filter(self._is_distinct, choices), self.columns)
         evidence = self._distinct_text if self._is_distinct(key) else "but some rows seem to be equal"
-        return _optional(f"key = {_list(key)}", f"the columns that identify a row; {evidence}")
+        return _commented_out(f"key = {_list(key)}", f"the columns that identify a row; {evidence}")
 
     def _unique_rules(self) -> Iterator[str]:
         """Yield a rule for each UNIQUE index, and for the columns that seem unique by name or index and by sample."""
@@ -184,7 +188,7 @@ class _TableDraft:
 
     def _rule(self, columns: Sequence[str], evidence: str) -> str:
         on_clash = "renumber" if self._is_serial(columns[-1]) else "merge"
-        return _optional(f'{{ columns = {_list(columns)}, on_clash = "{on_clash}" }},', evidence)
+        return _commented_out(f'{{ columns = {_list(columns)}, on_clash = "{on_clash}" }},', evidence)
 
     def _is_serial(self, name: str) -> bool:
         return _is_named(name, _SERIAL) and all(isinstance(row.get(name), int | None) for row in self._rows)
@@ -194,7 +198,7 @@ class _TableDraft:
         values = [row[name] for row in self._rows if row[name] not in (None, "", b"")]
         texts = [each.decode(errors="replace") if isinstance(each, bytes) else str(each) for each in values]
         if texts and all(map(_ABSOLUTE_PATH.fullmatch, texts)):
-            yield _optional(
+            yield _commented_out(
                 f'paths.{_key(name)} = "files"', "absolute paths; adopt with --root files=DIR on each device"
             )
         if name not in self._plain:
@@ -204,11 +208,13 @@ class _TableDraft:
         elif _is_named(name, _MODIFIED) or _is_named(name, _LAST_USED):
             yield _line(f'merge.{_key(name)} = "latest"', "the name suggests the time of the last change or use")
         elif _is_named(name, _COUNTER):
-            yield _optional(f'merge.{_key(name)} = "sum"', "the name suggests a counter")
+            yield _commented_out(f'merge.{_key(name)} = "sum"', "the name suggests a counter")
         elif _is_named(name, _CREATED):
-            yield _optional(f'merge.{_key(name)} = "latest"', "a creation time conflicts if two devices add one row")
+            yield _commented_out(
+                f'merge.{_key(name)} = "latest"', "a creation time conflicts if two devices add one row"
+            )
         elif _is_named(name, _MARK) and set(values) <= {0, 1}:
-            yield _optional(f"defaults.{_key(name)} = 0", "the name suggests a mark that a new row lacks")
+            yield _commented_out(f"defaults.{_key(name)} = 0", "the name suggests a mark that a new row lacks")
 
     def _indexes(self) -> Iterator[tuple[str, ...]]:
         for (index,) in self._db.execute("SELECT name FROM pragma_index_list(?, 'main')", (self.name,)).fetchall():
@@ -243,7 +249,7 @@ def _line(setting: str, evidence: str) -> str:
     return f"{setting}  {_comment(evidence)}"
 
 
-def _optional(setting: str, evidence: str) -> str:
+def _commented_out(setting: str, evidence: str) -> str:
     return f"# {_line(setting, evidence)}"
 
 

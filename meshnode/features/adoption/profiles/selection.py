@@ -32,7 +32,7 @@ def select(
     if wanted is not None:
         if tables and (sign := fit.missing_sign(db, wanted.recognize)):
             warnings.append(f"the profile does not recognize this database: {sign}")
-        if wanted not in (*catalog.shipped().values(), options.chosen.profile):
+        if wanted not in (*catalog.shipped().values(), options.chosen.profile):  # only a new, custom one is checked
             warnings += fit.check_names(db, wanted)
 
     has_old_member = bool((shipped or wanted) and host.transact(old_members))
@@ -49,6 +49,7 @@ def select(
         return members.for_new_file(recognized) if is_new else options.chosen
 
     chosen = host.transact(job)
+    # Mention the shipped profile, unless the user has chosen an unrelated one.
     is_replaceable = shipped is not None and (not chosen.by_user or chosen.profile.name == shipped.name)
     if shipped is not None and is_replaceable and wanted is None and shipped != chosen.profile:
         warnings.append(
