@@ -36,7 +36,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.derivation import claimed_column, id_of
-from meshnode.engine.core.ancestry_periods import periods
+from meshnode.engine.core.ancestry_periods import OwnRange, periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import PAYLOAD_COLUMNS
@@ -44,7 +44,7 @@ from meshnode.merge.edits import latest_edits
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState, fold
 from meshnode.model import ancestry
-from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Claim, Claims, Ranges, Reading, reading_of
+from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Claim, Claims, Ranges, reading_of
 from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.event import Event, encode_key
 from meshnode.model.hlc import CLOCK_BYTES, Rank
@@ -81,15 +81,16 @@ _NO_CHANGES = _Unmerged({}, is_deleted=False)
 
 
 class AncestryWriter:
-    """Works through the changes of one transaction, a page at a time. `start` is that of the site's period."""
+    """Works through the changes of one transaction, a page at a time."""
 
-    def __init__(self, context: Context, tx: Tx, start: Reading, default_view: View) -> None:
+    def __init__(self, context: Context, tx: Tx, own_range: OwnRange, default_view: View) -> None:
         self._context = context
         self._tx = tx
-        self._start = start
+        self._start = own_range.start
+        self._is_explicit = not own_range.is_period  # no change can rely on the default ancestry
         self._default_view = default_view
         self._periods = periods(context, tx)
-        self._default = Claim(start)
+        self._default = Claim(own_range.start)
         self._unmerged: dict[tuple[int, bytes], _Unmerged] = {}  # by table number and key
         self._last_page: dict[tuple[int, bytes], _Unmerged] = {}  # the same, from before the log last grew
         self._position = context.next_position
@@ -112,8 +113,8 @@ class AncestryWriter:
             keys = [encode_key(changes[index].key) for index in indexes]
             with_view = {key for index, key in zip(indexes, keys, strict=True) if changes[index].view is not None}
             rows = self._shared_rows(entry, table, keys, with_view)
-            for index, key in zip(indexes, keys, strict=True) if table.merge_rules else ():
-                if key not in rows and self._inserted_sums(table, changes[index]):
+            for index, key in zip(indexes, keys, strict=True) if table.merge_rules or self._is_explicit else ():
+                if key not in rows and (self._is_explicit or self._inserted_sums(table, changes[index])):
                     rows[key] = _Row(entry, table, self._reader(table), key, RowState(), None, {})
             for index, key in zip(indexes, keys, strict=True) if rows else ():
                 if key in rows:
@@ -140,7 +141,7 @@ class AncestryWriter:
 
     def _is_only_author(self, table: ReplicatedTable) -> bool:
         """Return whether all of a table's events are this site's, from its current period."""
-        run = b"" if table.merge_rules else row_heads.sole_run(self._tx, table.no)
+        run = b"" if table.merge_rules or self._is_explicit else row_heads.sole_run(self._tx, table.no)
         return run[SITE_OF_RANK] == self._context.site and self._periods.start(run) == self._start
 
     def _shared_rows(
@@ -184,7 +185,7 @@ class AncestryWriter:
             if (before := earlier.claims.get(column, earlier.claims.get(None))) is not None:
                 claims[column] = _following(before, claims[column], is_insert=earlier.is_deleted)
         self._unmerged[row_id] = _Unmerged({**earlier.claims, **claims}, columns is None)
-        is_default = countOf(claims.values(), self._default) == len(claims) and not change.lost
+        is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         if is_default and (columns is None or (not is_annotation and claims.keys() <= written.keys())):
             yield change
         elif is_annotation:

@@ -21,7 +21,7 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import IngestBatch
 from meshnode.engine.apply.local_changes import API_VIEW, LocalChange, View
-from meshnode.engine.core.ancestry_periods import start_for_writing
+from meshnode.engine.core.ancestry_periods import by_own_range
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import MembershipError, NotFoundError, UsageError
@@ -145,22 +145,18 @@ def _with_ancestry(
     context: Context, tx: Tx, changes: Iterable[tuple[int, LocalChange]], default_view: View
 ) -> Iterator[tuple[int, LocalChange]]:
     """Yield timed changes with their ancestry, and before a delete the annotation that carries it."""
-    rest = iter(changes)
-    page = list(islice(rest, BATCH_EVENTS))
-    start = start_for_writing(context, tx, page[0][0]) if page else None
-    if start is None:  # this site writes no ancestry, for example while a member runs an old release
-        yield from chain(page, rest)
-        return
-    writer = AncestryWriter(context, tx, start, default_view)
-    while page:
-        rewritten = writer.rewrite([change for _, change in page])
-        if rewritten:
-            for index, (at_ms, change) in enumerate(page):
-                for each in rewritten.get(index, [change]):
-                    yield at_ms, each
-        else:
-            yield from page
-        page = list(islice(rest, BATCH_EVENTS))
+    for own_range, run in by_own_range(context, tx, changes):
+        if own_range is None:  # this site writes no ancestry, for example while a member runs an old release
+            yield from run
+            continue
+        writer = AncestryWriter(context, tx, own_range, default_view)
+        while page := list(islice(run, BATCH_EVENTS)):
+            if rewritten := writer.rewrite([change for _, change in page]):
+                for index, (at_ms, change) in enumerate(page):
+                    for each in rewritten.get(index, [change]):
+                        yield at_ms, each
+            else:
+                yield from page
 
 
 def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]], store: Store) -> Iterator[Draft]:

@@ -9,15 +9,16 @@ of a member that runs one. It names that member in its announcement, for the sit
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable, Iterator
+from itertools import chain, groupby
+from typing import NamedTuple, TypeVar
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.engine.core.writer_state import Cache
 from meshnode.errors import CorruptStateError
-from meshnode.limits import SKEW_MS
-from meshnode.model.ancestry import NODE_FILE, Periods, Reading
+from meshnode.model.ancestry import NODE_FILE, Periods, Reading, reading
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, clock_bytes, hlc_of_rank
 from meshnode.model.schema_records import VersionChange
@@ -25,7 +26,14 @@ from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-_STRIDE: Final = "ancestry_stride"  # meta key: the clock stride of the current period, which each restore changes
+T = TypeVar("T")
+
+
+class OwnRange(NamedTuple):
+    """The earlier writes of this site that its next events include: those above `start`."""
+
+    start: Reading
+    is_period: bool = True  # otherwise every event must state the range itself
 
 
 class _Known(Cache):
@@ -72,12 +80,6 @@ def announce_from_the_start(context: Context, tx: Tx) -> None:
     _begin(context, tx, ZERO, ())
 
 
-def announce_after_loss(context: Context, tx: Tx) -> None:
-    """End the period that a rebuilt store has salvaged, so that new writes do not include the lost ones."""
-    if (own := periods(context, tx).latest.get(context.site)) and context.membership.retired(context.site) is None:
-        _begin(context, tx, context.clock, own.waits_for)
-
-
 def note_old_member(context: Context, tx: Tx, site: bytes) -> None:
     """Record that a member runs an old release. This site writes no ancestry until that member announces a period."""
     tx.execute("INSERT OR IGNORE INTO meshnode_old_members VALUES (?)", (site,))
@@ -93,25 +95,44 @@ def note_old_hello(context: Context, tx: Tx, site: bytes) -> None:
     note_old_member(context, tx, site)
 
 
-def start_for_writing(context: Context, tx: Tx, at_ms: int) -> Reading | None:
-    """Return the start of the period of the events that are signed next, or None if they have no ancestry.
+def by_own_range(
+    context: Context, tx: Tx, changes: Iterable[tuple[int, T]]
+) -> Iterator[tuple[OwnRange | None, Iterator[tuple[int, T]]]]:
+    """Split timed changes into runs that share an own range, or have no ancestry. Usually there is a single run."""
+    lost_ms: int | None = meta.read(tx, meta.LOST_UNTIL)
+    if lost_ms is not None and lost_ms > context.env.wall_ms():
+        lost_ms = 0  # a clock was ahead; the new period must not wait for this one to catch up
+    latest_ms = context.clock.physical
 
-    A restored site begins a new period, or its writes would include those that the backup lacks. So does one whose
-    clock was set back.
+    def moment(change: tuple[int, T]) -> int:
+        nonlocal latest_ms
+        latest_ms = max(latest_ms, change[0])  # the clock never goes back
+        return min(latest_ms, lost_ms or 0)
+
+    for run in [iter(changes)] if lost_ms is None else (run for _, run in groupby(changes, moment)):
+        if (first := next(run, None)) is not None:
+            yield _own_range(context, tx, first[0], lost_ms), chain([first], run)
+
+
+def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> OwnRange | None:
+    """Return the own range of the events that are signed next, or None if they have no ancestry.
+
+    A site that has lost events up to `lost_ms` begins a new period, or its writes would include them. So does one
+    whose clock was set back. A write that a backup caught unsigned is dated among the lost events, where a new period
+    would change what those include. It gets a range of its own instead, which holds for its millisecond.
     """
-    known = periods(context, tx)
-    own = known.latest.get(context.site)
+    own = periods(context, tx).latest.get(context.site)
     if own is None:
         return None
-    first, stride = context.next_hlc(at_ms), context.counters.stride.step
-    # A write that the backup caught unsigned keeps its date, so its period spans the lost events and must end too.
-    spans_restore = own.after.physical < context.counters.stride.until_ms - SKEW_MS <= first.physical
-    if own.after >= first or (stride and (spans_restore or stride != meta.read(tx, _STRIDE))):
-        meta.write(tx, _STRIDE, stride)
-        before = Hlc(first.physical, first.logical - 1) if first.logical else Hlc(first.physical - 1, U64_MAX)
+    first = context.next_hlc(at_ms)
+    before = Hlc(first.physical, first.logical - 1) if first.logical else Hlc(first.physical - 1, U64_MAX)
+    if lost_ms is not None and first.physical < lost_ms:
+        return None if own.waits_for else OwnRange(reading(before), is_period=False)
+    if own.after >= first or lost_ms is not None:
+        meta.remove(tx, meta.LOST_UNTIL)
         _begin(context, tx, before, own.waits_for)
-        known = periods(context, tx)
-    return known.start(clock_bytes(first, context.site))
+    start = periods(context, tx).start(clock_bytes(first, context.site))
+    return None if start is None else OwnRange(start)
 
 
 def writes_ancestry(context: Context, tx: Tx) -> bool:

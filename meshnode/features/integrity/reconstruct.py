@@ -15,7 +15,7 @@ from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import IngestBatch
 from meshnode.engine.apply.local_changes import API_VIEW, LocalChange, View
 from meshnode.engine.apply.rematerialize import Rematerializer, Shown
-from meshnode.engine.core.ancestry_periods import periods
+from meshnode.engine.core.ancestry_periods import OwnRange, periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import CorruptStateError, MeshError
@@ -96,7 +96,7 @@ def _likely_ancestry(
         if not (earlier or table.merge_rules):
             return  # there was nothing to replace
         for view in (API_VIEW, View(edits=None), View()):
-            yield AncestryWriter(context, tx, start, view).cell_after(row.entry, table, earlier, change)
+            yield AncestryWriter(context, tx, OwnRange(start), view).cell_after(row.entry, table, earlier, change)
 
 
 def replay(context: Context, tx: Tx, events: Sequence[Event]) -> None:

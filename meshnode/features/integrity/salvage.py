@@ -15,7 +15,6 @@ from itertools import chain
 from typing import Any, Final
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.core.ancestry_periods import announce_after_loss
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.missed_events import RESUMED
@@ -202,7 +201,7 @@ class Rebuilder:
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
         bundles.mark_exported(tx, context.next_position - 1)
         replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
-        announce_after_loss(context, tx)
+        meta.write(tx, meta.LOST_UNTIL, self._env.wall_ms())
         for entry in context.tables.known(tx):
             # Only its events show that this table exists. It may have been private, so it must not be shared.
             if entry.text not in tables_before_replay and self._is_lost("meshnode_tables"):

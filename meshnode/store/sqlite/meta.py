@@ -17,6 +17,7 @@ INCARNATION: Final = "incarnation"
 CLOCK: Final = "clock"
 REWOUND_AT: Final = "rewound_at"  # events before this log position may be ahead of the clock (profile §16)
 STRIDE: Final = "clock_stride"
+LOST_UNTIL: Final = "lost_until"  # own events up to this time may be missing; removed when a new ancestry period begins
 NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"

@@ -1,0 +1,87 @@
+"""Histories in which a store is set back, while the application's file has writes that are not signed."""
+
+import asyncio
+
+import pytest
+
+import meshnode
+from sim.apps.actions import heal
+from sim.apps.scenarios import TEXT_KEYS, act, play
+
+pytestmark = pytest.mark.slow
+
+
+async def back_up_with_an_unsigned_write(mesh, device):
+    await mesh.execute(device, "INSERT INTO t0 (id, a) VALUES ('k', 'v1'), ('other', NULL)")
+    await act(mesh, device, "sync")
+    await device.stop()
+    await mesh.execute(device, "UPDATE t0 SET b = 'unsigned' WHERE id = 'other'")
+    await asyncio.to_thread(meshnode.backup, device.backup, device.home)
+    await act(mesh, device, "copy_file", "sync")
+
+
+async def lose_disk(mesh, device):
+    await act(mesh, device, "sync", "cut")
+    await device.lose_home()
+    device.file.unlink()
+
+
+@pytest.mark.parametrize("write", ["UPDATE t0 SET a = 'v3' WHERE id = 'k'", "DELETE FROM t0 WHERE id = 'k'"])
+@pytest.mark.parametrize("writes_first", [False, True], ids=["after the restore", "before the restore"])
+def test_a_write_that_is_signed_with_one_from_the_backup_does_not_replace_lost_writes(write, writes_first):
+    async def script(mesh):
+        a, _ = mesh.members
+        await back_up_with_an_unsigned_write(mesh, a)
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2' WHERE id = 'k'")
+        await lose_disk(mesh, a)
+        if writes_first:
+            a.file.write_bytes(a.file_copy)
+            await mesh.execute(a, write)
+            await act(mesh, a, "copy_file", "pause")
+            a.file.unlink()
+        await asyncio.to_thread(meshnode.restore, a.backup, a.home)
+        if writes_first:
+            a.file.write_bytes(a.file_copy)
+        else:
+            await mesh.execute(a, write)
+        await a.start()
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_lost_writes_still_replace_those_from_before_the_backup():
+    async def script(mesh):
+        a, _ = mesh.members
+        await back_up_with_an_unsigned_write(mesh, a)
+        await mesh.execute(a, "DELETE FROM t0 WHERE id = 'k'", "UPDATE t0 SET b = 'v2'")
+        await lose_disk(mesh, a)
+        await asyncio.to_thread(meshnode.restore, a.backup, a.home)
+        await a.start()
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == []
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("loss", ["rebuild", "restore"])
+def test_a_row_that_was_deleted_after_a_forgotten_release_returns_with_a_conflict(loss):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1'), (2, 'v2')")
+        await act(mesh, b, "sync", "back_up", "release")
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (3, 'v3')")
+        if loss == "rebuild":
+            await act(mesh, b, "rebuild")
+        else:
+            await b.lose_home()
+            await asyncio.to_thread(meshnode.restore, b.backup, b.home)
+        await heal(mesh)
+        await act(mesh, b, "sync")
+        (conflict,) = await b.node.conflicts()
+        await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
+        await act(mesh, b, "sync")
+        assert [row["id"] for row in mesh.rows(a)["t0"]] == [2, 3]
+
+    assert play(script).findings == []
