@@ -163,6 +163,7 @@ class CommitResult(msgspec.Struct, frozen=True):
     answered: tuple[bytes, ...] = ()  # ids of our requests that the peer answered
     own_ahead: Hlc | None = None  # the peer claims this own event, which is newer than any we know
     own_newest: Hlc = ZERO  # our newest own event; set if the peer answered a request
+    own_events_returned: bool = False  # one of the answered requests was for this site's events
 
 
 class LinkState(msgspec.Struct, frozen=True):

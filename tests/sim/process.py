@@ -219,7 +219,7 @@ class Process:
 
     def committed(self, end: End, result: CommitResult) -> None:
         """Notify the other sessions of one session's commit."""
-        if result.answered:
+        if result.own_events_returned:
             self._asked.clear()
         if result.membership_changed or self.context.generation != self._generation:
             self._generation = self.context.generation

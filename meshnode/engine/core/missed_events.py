@@ -153,6 +153,11 @@ def covers(request: Request | None, site: bytes, schema: str, table: str) -> boo
     return request.schema in (WILDCARD, schema) and request.table in (WILDCARD, table)
 
 
+def asks_for_own_events(context: Context, request: Request | None) -> bool:
+    """Return whether a request is for this site's events, which the answers to other requests may leave out."""
+    return request is not None and request.site == context.site
+
+
 def _table_request(context: Context, schema: str, table: str, *, covering: bool) -> Request:
     return Request(
         id=context.env.random_bytes(REQUEST_ID_BYTES),

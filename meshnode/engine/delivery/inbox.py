@@ -23,6 +23,7 @@ import msgspec
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import asks_for_own_events
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.catch_up_receiver import record_phase_untrusted
 from meshnode.engine.delivery.outbox import stream_of
@@ -152,6 +153,7 @@ def _receive(
         claimed=claimed,
         membership_changed=job.membership_changed,
         answered=tuple(job.answered),
+        own_events_returned=any(asks_for_own_events(context, each) for each in job.answered.values()),
         own_ahead=own_ahead_untrusted(context, tx, claims),
         own_newest=own_newest(context, tx) if job.answered else ZERO,
     )

@@ -13,6 +13,7 @@ from math import inf
 
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import asks_for_own_events
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery import catch_up_receiver
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
@@ -41,7 +42,7 @@ def note_answered(context: Context, stream: Stream, request: Request | None) -> 
 
     The events that they cover may have been compacted, so nothing else would ever show that none is outstanding.
     """
-    if request is not None and request.site == context.site:
+    if asks_for_own_events(context, request):
         context.cache(_OwnHistorySources).peers.add(stream.peer)
 
 

@@ -15,7 +15,7 @@ from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import request_history, request_if_resumed, request_site
+from meshnode.engine.core.missed_events import asks_for_own_events, request_history, request_if_resumed, request_site
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.relay_watermarks import (
@@ -64,7 +64,7 @@ class IngestOutcome(msgspec.Struct):
     records_dropped: int = 0
     records_rejected: int = 0
     membership_changed: bool = False
-    answered: int = 0  # this node's requests
+    own_events_returned: bool = False  # a request for this site's events was answered
     settled: bool = True  # nothing needs to be resent
 
     def add(self, other: IngestOutcome) -> None:
@@ -74,7 +74,7 @@ class IngestOutcome(msgspec.Struct):
         self.records_dropped += other.records_dropped
         self.records_rejected += other.records_rejected
         self.membership_changed = self.membership_changed or other.membership_changed
-        self.answered += other.answered
+        self.own_events_returned |= other.own_events_returned
         self.settled = self.settled and other.settled
 
 
@@ -205,7 +205,7 @@ def _commit(
         outcome.settled = not records.rejected
     elif isinstance(content, Answered):
         for request in inbound.remove_request(tx, stream, content.id):
-            outcome.answered = 1
+            outcome.own_events_returned = asks_for_own_events(context, request)
             note_answered(context, stream, request)
     return outcome
 

@@ -148,7 +148,9 @@ class BundleService:
                 lambda engine: ingest.commit_frame(engine.context, peer, epoch, frame, checked, settle=settle), peer
             )
             importer.total.add(outcome)
-            await self._notify_peers(membership_changed=outcome.membership_changed, answered=bool(outcome.answered))
+            await self._notify_peers(
+                membership_changed=outcome.membership_changed, own_events_returned=outcome.own_events_returned
+            )
         else:
             importer.count_repeated(frame)
 
@@ -179,9 +181,9 @@ class BundleService:
             text = f"{error}. If it joined recently, sync first, or import a bundle that its inviter wrote with --all"
             raise NotFoundError(text) from error
 
-    async def _notify_peers(self, *, membership_changed: bool, answered: bool = False) -> None:
-        if answered:
-            self._runtime.peers.answered()
+    async def _notify_peers(self, *, membership_changed: bool, own_events_returned: bool = False) -> None:
+        if own_events_returned:
+            self._runtime.peers.own_events_returned()
         if membership_changed:
             await self._runtime.peers.membership_changed()
         self._runtime.peers.log_grew()

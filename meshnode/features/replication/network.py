@@ -425,8 +425,8 @@ class Network:
 
     def _on_commit(self, driver: SessionDriver, result: CommitResult) -> None:
         """Act on a peer's committed frames: follow membership changes, and offer the new events to the other peers."""
-        if result.answered:
-            self.answered()
+        if result.own_events_returned:
+            self.own_events_returned()
         if result.membership_changed or self._storage.engine.context.generation != self._generation:
             self._spawn(self.membership_changed())
         if result.added:
@@ -498,8 +498,8 @@ class Network:
         """Whether local writes are blocked while this node fetches its own history."""
         return self._own_history.is_waiting
 
-    def answered(self) -> None:
-        """Unblock local writes after a peer answered a request, on a link or in a bundle (profile §8.8)."""
+    def own_events_returned(self) -> None:
+        """Unblock local writes after a peer returned this site's events, on a link or in a bundle (profile §8.8)."""
         self._own_history.on_answer()
 
     def _stop_publishing(self, peer: bytes) -> None:

@@ -8,7 +8,9 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, pair_of_homes, until
 
 from meshnode import Node, backup, join, restore
+from meshnode.engine.delivery.session_setup import request_own_history
 from meshnode.errors import BusyError
+from meshnode.wire.stream_state import PATH
 
 
 async def equal(one: Node, other: Node) -> bool:
@@ -39,21 +41,35 @@ async def test_a_member_admitted_after_the_backup_reconnects_without_an_invite(t
         assert len(await a.peers()) == 1
 
 
-async def test_an_answer_in_a_bundle_ends_history_recovery(tmp_path: Path) -> None:
-    async with Node(tmp_path / "a", config=loopback()) as a:
-        await add_notes(a)
-        await join(tmp_path / "b", (await a.invite()).invite, name="b")
-        async with Node(tmp_path / "b", config=loopback()) as b:
-            await b.set_online(False)
-            await a.request_sync("b")
-            assert a._network is not None
-            a._network._own_history.claimed(b.storage.engine.context.site)  # as a connection would report
-            for giver, taker, name in ((a, b, "to b"), (b, a, "to a")):
-                with pytest.raises(BusyError, match="restored"):
-                    await a.put(TABLE, {"id": "n1"}, {"title": "too early"})
-                assert [each async for each in giver.export_events(tmp_path / name)][-1].done
-                assert [each async for each in taker.import_events(tmp_path / name)][-1].done
-            await a.put(TABLE, {"id": "n1"}, {"title": "now"})
+@pytest.mark.parametrize("by_bundle", [True, False], ids=["bundle", "connection"])
+async def test_only_the_answer_with_its_own_events_ends_history_recovery(tmp_path: Path, by_bundle: bool) -> None:
+    ports = free_port(), free_port()
+    homes = await pair_of_homes(tmp_path, ports)
+    async with (
+        Node(homes[0], config=loopback(port=ports[0])) as a,
+        Node(homes[1], config=loopback(*([] if by_bundle else ports[:1]))) as b,
+    ):
+        await b.set_online(not by_bundle)
+
+        async def exchange() -> None:
+            await a.request_sync()
+            if by_bundle:
+                for giver, taker in ((a, b), (b, a)):
+                    assert [each async for each in giver.export_events(tmp_path / "bundle", force=True)][-1].done
+                    assert [each async for each in taker.import_events(tmp_path / "bundle")][-1].done
+            else:
+                await a.wait_synced(timeout_s=PATIENCE_S)
+
+        await exchange()
+        peer = b.storage.engine.context.site
+        assert a._network is not None
+        a._network._own_history.on_claim(peer)  # as a connection would report
+        await exchange()
+        with pytest.raises(BusyError, match="restored"):
+            await a.put(TABLE, {"id": "n1"}, {"title": "too early"})
+        await a.storage.write(lambda engine: request_own_history(engine.context, peer, PATH))
+        await exchange()
+        await a.put(TABLE, {"id": "n1"}, {"title": "now"})
 
 
 @pytest.mark.slow
