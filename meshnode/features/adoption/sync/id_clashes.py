@@ -35,14 +35,15 @@ _REMEMBERED_MS: Final = 24 * 3_600_000  # how long an application may go on usin
 def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes, BaseRow]) -> list[bytes]:
     """Return the keys of those hidden rows of a numbered table that this device should give new ids."""
     tx, (column, token) = workspace.tx, table.key_names
-    # Orphans count too, or a chain of rows with taken ids would get new ones one at a time.
-    winners = {
-        key: winner
-        for key, base in hidden.items()
-        # A token that is not positive comes from a row's content: the row was found, and not inserted here.
-        if base.hidden in (Hidden.SAME_ID, Hidden.ORPHAN) and base.values[token] > 0
-        if (winner := base_rows.holder(tx, table.no, base.claims[0])) and _was_inserted_here(workspace, (table.no, key))
-    }
+    winners = {}  # the shown row that has each hidden row's id
+    for key, base in hidden.items():
+        # Orphans count too, or a chain of rows with taken ids would get new ones one at a time.
+        may_have_lost_id = base.hidden in (Hidden.SAME_ID, Hidden.ORPHAN)
+        if not may_have_lost_id or base.values[token] <= 0:  # such a token marks a row from before adoption
+            continue
+        winner = base_rows.holder(tx, table.no, base.claims[0])
+        if winner and store_rows.author(tx, (table.no, key)) == workspace.context.site:
+            winners[key] = winner
     if not winners or column in table.app.checked:  # a CHECK may give the id a meaning
         return []
     likeness = Likeness(tx, table, winners.values())
@@ -51,7 +52,7 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
         for key, (_, winner) in winners.items()
         if _is_sequential(workspace, table, winner.values[column])
         if not likeness.shared(winner.view, hidden[key].view)  # otherwise both may stand for the same thing
-        if not _shares_id(workspace, table, hidden[key])
+        if not _shares_id_with_other_table(workspace, table, hidden[key])
     ]
 
 
@@ -104,17 +105,16 @@ def _has_undecided_clash(workspace: Workspace, row: RowId) -> bool:
     return any(each.detail.kind == Hidden.SAME_ID and each.status is not Status.RESOLVED for each in active)
 
 
-def _was_inserted_here(workspace: Workspace, row: RowId) -> bool:
-    return store_rows.author(workspace.tx, row) == workspace.context.site
-
-
 def _is_sequential(workspace: Workspace, table: BoundTable, row_id: int) -> bool:
     """Return whether an id is one of a sequence. One that stands alone may mean something, like a product code."""
     return any(token_keys.rows_with_id(workspace.tx, table.no, table.key_names[0], each) for each in _neighbors(row_id))
 
 
-def _shares_id(workspace: Workspace, table: BoundTable, base: BaseRow) -> bool:
-    """Return whether a row got its id together with a row of a table that no foreign key connects with its own."""
+def _shares_id_with_other_table(workspace: Workspace, table: BoundTable, base: BaseRow) -> bool:
+    """Return whether a row of an unrelated table got the same id at about the same time.
+
+    Then the application may join the two by id, as with `docs` and `doc_bodies`, and renumbering one would part them.
+    """
     row_id, token = (base.values[name] for name in table.key_names)
     for other in workspace.tables.values():
         pairs = ((table.app, other.app), (other.app, table.app))
