@@ -51,6 +51,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     swept_by: tuple[bytes, ...] = ()  # the versions that changed it by one factor, or in one statement for all rows
     filled_ms: int = 0  # a later event has the filler because a user chose it
     filled_all: bool = False  # every row had the filler
+    renamed_from: str = ""  # the column whose values it took over. Unlike `former_names`, this redirects no event
 
 
 class ForeignKey(msgspec.Struct, frozen=True):

@@ -91,10 +91,20 @@ def close(tx: Tx, conflict: FileConflict, *, wants_row: bool) -> None:
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:
     """Add a conflict where a chosen row has one value under a column's former name, and another under its new one."""
     columns = workspace.tables[row[0]].app.columns
-    for name, former in workspace.bindings[row[0]].former_names.items():
+    for name, former in workspace.former_names(workspace.tables[row[0]]).items():
         if former not in columns and {name, former} <= cells.keys() and not same_value(cells[name], cells[former]):
             old, new = Version(chosen, cells[former]), Version(chosen, cells[name])
             file_conflicts.keep_value(workspace.tx, row, name, old, new, workspace.now_ms)
+
+
+def require_column(workspace: Workspace, row: RowId, column: str) -> None:
+    """Raise UsageError if a chosen value would be lost, because it is not known what became of its column."""
+    table = workspace.tables[row[0]]
+    if not workspace.bindings[table.no].has_had(column) and column not in workspace.former_names(table).values():
+        raise UsageError(
+            f"table {table.app.name!r} has no column {column!r} in this file: if it was renamed, first run "
+            f"`meshnode adopt FILE --rename {table.app.name}.{column}=NEW_NAME`"
+        )
 
 
 def share_choice(workspace: Workspace, conflict: FileConflict, *, prefer_first: bool) -> None:
@@ -146,7 +156,7 @@ def write_version(
         return []
     if cells is None:
         return [table.change(stored.values, None)] if stored.state.exists else []
-    renamed = workspace.bindings[table.no].former_names
+    renamed = workspace.former_names(table)
     carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
     cells = {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
     if not stored.whole:

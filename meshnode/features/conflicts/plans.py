@@ -65,7 +65,7 @@ def needs_file(context: Context, tx: Tx, entry: Entry, *, own_value: bool) -> bo
     # If a migration has converted or renamed the column, what to write depends on the file's version.
     table = context.tables.numbered(tx, entry.row[0])
     is_converted = entry.column in mesh_schema(context, tx).table(table.schema, table.name).rewritten_by
-    return is_converted or entry.column in read_binding(tx, entry.row[0]).former_names.values()
+    return is_converted or entry.column not in read_binding(tx, entry.row[0]).columns
 
 
 def dismiss(tx: Tx, entry: Entry) -> None:
@@ -88,6 +88,7 @@ class Plan:
         for pick in picks:
             self._add(self._changes_for(pick))
             self._check_version(pick)
+            self._check_column(pick)
         if scope.workspace is not None:
             self._add_relatives(scope.workspace)
         # A preview skips expensive searches for relatives, so the real plan may restore more rows.
@@ -204,6 +205,14 @@ class Plan:
         if workspace is not None and isinstance(choice, Side) and entry.kind in (Kind.CELL, Kind.DELETE):
             ranks = {name: choice.rank for each in self.changes.get(entry.row, ()) for name in each.columns or ()}
             repairs.refuse_newer_values(workspace, workspace.tables[entry.row[0]], ranks)
+
+    def _check_column(self, pick: Pick) -> None:
+        """Raise UsageError if the file has no place for a chosen value that is not the cell's current one."""
+        (entry, choice), workspace = pick, self._scope.workspace
+        if workspace is not None and entry.column is not None:
+            state = row_states.get(self._tx, *entry.row)
+            if not (state and isinstance(choice, Side) and choice.rank == state.columns.get(entry.column)):
+                file_resolution.require_column(workspace, entry.row, entry.column)
 
     def _add(self, changes: Iterable[LocalChange]) -> None:
         """Add the changes to rows that have none yet. Several conflicts may ask for one parent."""

@@ -4,9 +4,13 @@ import asyncio
 
 import pytest
 
+from meshnode.errors import UsageError
 from sim.apps.scenarios import TEXT_KEYS, act, play
+from sim.apps.schema import Schema, Table
 
 pytestmark = pytest.mark.slow
+
+RENAMING = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
 
 
 def test_wait_does_not_succeed_before_a_member_was_asked_for_a_deleted_row():
@@ -43,3 +47,22 @@ def test_every_device_lists_a_delete_that_is_signed_after_a_later_edit():
         assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [("v3", "v2")]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_choice_follows_a_rename_in_a_released_file_once_a_member_has_seen_it():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await mesh.execute(b, "INSERT INTO t0 (id, a) VALUES ('k', 'v2')")
+        await act(mesh, a, "sync", "release", "migrate", "release", "sync")
+        (conflict,) = await a.node.conflicts()
+        with pytest.raises(UsageError, match=r"--rename t0\.a="):
+            await a.node.resolve_conflict(conflict.id, prefer="a")
+        async with a.undone():
+            await a.node.adopt_file(a.file, renames={"t0.a": "title"})
+            await a.node.resolve_conflict(conflict.id, prefer="a")
+            await a.flush()
+            assert mesh.rows(a)["t0"][0]["title"] == "v1"
+
+    assert play(script, "migrations", schema=RENAMING).findings == []

@@ -111,6 +111,7 @@ def _definition(
             _name_and_type(column),
             not_null=column.not_null,
             default=default if columns.is_small(default := table.checks.defaults.get(name)) else None,
+            renamed_from=binding.renamed.get(name, ""),
             filler=binding.fillers.get(name),
             rewritten_by=tuple(binding.rewritten_by.get(name, ())),
             swept_by=tuple(binding.swept_by.get(name, ())),

@@ -85,13 +85,9 @@ class Binding(msgspec.Struct, frozen=True):
     once_renamed: dict[str, str] = {}  # as `renamed`, for the columns that have been renamed again or dropped
     unchecked_renames: dict[str, str] = {}  # traced while no base could show whether the values were converted too
 
-    @property
-    def former_names(self) -> dict[str, str]:
-        """The former name of each renamed column, even where the migration may have converted its values too.
-
-        A value that a user chooses in a conflict is written under the new name.
-        """
-        return self.unchecked_renames | self.renamed
+    def has_had(self, column: str) -> bool:
+        """Return whether the table has a column, or is known to have had it."""
+        return column in (*self.columns, *self.local, *self.once_dropped, *self.renamed.values())
 
 
 # Every round reads all of a file's bindings again, and they rarely change.

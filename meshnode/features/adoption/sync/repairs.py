@@ -456,7 +456,7 @@ def restore_row(
     events = whole_rows.history(tx, table.no, key)
     logged = {**whole_rows.undeleted(events), **stored.values}
     refuse_newer_values(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
-    renamed = workspace.bindings[table.no].renamed
+    renamed = workspace.missed_renames(table) | workspace.bindings[table.no].renamed
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():

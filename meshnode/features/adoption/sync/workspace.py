@@ -90,6 +90,22 @@ class Workspace:
             }
         return self._defaults[table.no]
 
+    def missed_renames(self, table: BoundTable) -> dict[str, str]:
+        """Return the former names that members report for columns whose rename this node did not see."""
+        defined = self.mesh.table(table.schema, table.name).by_site.values()
+        binding = self.bindings[table.no]
+        return {
+            column.name: column.renamed_from
+            for each in defined
+            for column in each.columns
+            if column.renamed_from and column.name in table.app.columns and not binding.has_had(column.renamed_from)
+        }
+
+    def former_names(self, table: BoundTable) -> dict[str, str]:
+        """Return the renames that a value follows if a user has chosen it."""
+        binding = self.bindings[table.no]
+        return self.missed_renames(table) | binding.unchecked_renames | binding.renamed
+
     def merge_rules(self, table: BoundTable) -> Mapping[str, MergeRule]:
         replicated = self.context.destination(self.tx, self.context.tables.entry(self.tx, table.schema, table.name))
         return replicated.merge_rules if replicated else {}
