@@ -44,37 +44,44 @@ def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: b
     """Return the changes that make one side of a conflict current, and write nothing. Raises UsageError."""
     detail, row = conflict.detail, conflict.row
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
-    changes: list[LocalChange] = []
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
         cells = value if detail.column is None else {detail.column: value}
-        changes = write_version(workspace, row, cells, detail.deleted_row)
-    elif detail.kind == file_conflicts.CYCLE:
-        changes = cycles.undo_move(workspace, conflict, first=not prefer_first)
-    elif base is None:  # the row has been deleted since
-        pass
-    elif detail.kind == Hidden.DUPLICATE:
+        return write_version(workspace, row, cells, detail.deleted_row)
+    if detail.kind == file_conflicts.CYCLE:  # keeping one move means undoing the other
+        return cycles.undo_move(workspace, conflict, first=not prefer_first)
+    if base is None:  # the hidden row has been deleted since
+        return []
+    if detail.kind == Hidden.DUPLICATE:
         merged = merged_rows.find(workspace, row, base)
-        changes = merged.choose(hidden=prefer_first) if merged else []
-    elif (prefer_first or detail.kind == Hidden.SAME_ID) and (
-        cells := renumbering.next_free_number(workspace, table, base)
-    ):
-        changes = _move(workspace, {row: cells})
-    elif detail.kind == Hidden.SAME_ID:
-        changes = _renumber(workspace, table, row)
-    elif detail.kind == Hidden.UNIQUE:
-        changes = _swap(workspace, table, conflict) if prefer_first else []
-    elif detail.kind == Hidden.INVALID:
-        changes = _make_valid(workspace, table, row, base, prefer_first=prefer_first)
-        if prefer_first:  # the user wanted the values that the valid version replaces, so they stay as conflicts
-            changes = [replace(each, view=View(stale=each.columns or {})) for each in changes]
-    elif not prefer_first:  # an incomplete row or an orphan is given up
-        changes = [table.change(base.values, None)]
-    elif detail.kind == Hidden.INCOMPLETE:
-        changes = repairs.restore_row(workspace, table, row[1], base)
-    else:
-        changes = restore_parents(workspace, row, base)
-    return changes
+        return merged.choose(hidden=prefer_first) if merged else []
+    if prefer_first or detail.kind == Hidden.SAME_ID:  # rows that only share an id are both kept, whatever the choice
+        return _show_hidden_row(workspace, table, conflict, base)
+    if detail.kind == Hidden.UNIQUE:  # the preferred row is shown already
+        return []
+    if detail.kind == Hidden.INVALID:
+        return _make_valid(workspace, table, row, base, prefer_first=False)
+    return [table.change(base.values, None)]  # accept the delete of the row itself, or of its parent
+
+
+def _show_hidden_row(
+    workspace: Workspace, table: BoundTable, conflict: FileConflict, base: BaseRow
+) -> list[LocalChange]:
+    """Return the changes that remove the reason for which a row is hidden."""
+    row, kind = conflict.row, conflict.detail.kind
+    if new_number := renumbering.next_free_number(workspace, table, base):  # the profile has a rule for this clash
+        return _move(workspace, {row: new_number})
+    if kind == Hidden.SAME_ID:
+        return _renumber(workspace, table, row)
+    if kind == Hidden.UNIQUE:
+        return _swap(workspace, table, conflict)
+    if kind == Hidden.INVALID:
+        # The user wanted the values that the valid version replaces. Marking them as unseen keeps them as conflicts.
+        changes = _make_valid(workspace, table, row, base, prefer_first=True)
+        return [replace(each, view=View(stale=each.columns or {})) for each in changes]
+    if kind == Hidden.INCOMPLETE:  # edited on one device and deleted on another
+        return repairs.restore_row(workspace, table, row[1], base)
+    return restore_parents(workspace, row, base)
 
 
 def close(tx: Tx, conflict: FileConflict, *, wants_row: bool) -> None:
@@ -114,7 +121,7 @@ def share_choice(workspace: Workspace, conflict: FileConflict, *, prefer_first: 
         return
     if not prefer_first:
         unique_choices.leave_hidden(workspace, row, rival)
-    elif not renumbered(workspace, row):
+    elif not renumbered(workspace, row):  # with a new number, both rows are shown
         unique_choices.leave_hidden(workspace, (row[0], rival), row[1])
 
 
@@ -157,12 +164,14 @@ def write_version(
     if cells is None:
         return [table.change(stored.values, None)] if stored.state.exists else []
     renamed = workspace.former_names(table)
+    # The chosen version may predate a migration: follow renamed columns, and leave out dropped ones.
     carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
     cells = {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
     if not stored.whole:
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
         return repairs.restore_row(workspace, table, row[1], base, cells)
+    # The file shows an `outdated` column's value only once it is written again, even if the store has it already.
     names = {*differing(cells, stored.values, cells), *(base.outdated if base else ())}
     changed = {name: value for name, value in cells.items() if name in names}
     writes = [(stored.values, changed)]
@@ -191,8 +200,8 @@ def _make_valid(
     """Return the changes that put an invalid row back to a valid version, or delete a hidden one that is not wanted."""
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or not fails_checks(workspace, row):
-        return []
-    if not base.hidden:
+        return []  # a trigger has refused it, so the next checkout just tries again
+    if not base.hidden:  # the file still shows a valid version
         return [table.change(base.values, repairs.valid_cells(table, base, stored.values))]
     if not prefer_first:
         return [table.change(base.values, None)]
@@ -228,14 +237,15 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
             if not stored.whole:
                 restored = repairs.restore_row(workspace, parents, key, parent)
                 changes += restored
-                parent = BaseRow(
-                    {**stored.values, **{k: v for each in restored for k, v in (each.columns or {}).items()}}
-                )
+                parent = BaseRow(dict(stored.values))
+                for change in restored:
+                    parent.values.update(change.columns or {})
             elif parent is not None and parent.hidden is not Hidden.ORPHAN:
                 raise UsageError(
                     f"the row that this one refers to in {parents.text!r} is hidden: resolve its conflict first"
                 )
-            todo += [((parents.no, key), parent)] if parent is not None else []
+            if parent is not None:  # it may lack a parent of its own
+                todo.append(((parents.no, key), parent))
     return [*changes, *_move(workspace, followed)]
 
 
