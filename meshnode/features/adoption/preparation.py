@@ -24,6 +24,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
+from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import lifecycle, store_move, undeclared_references
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
@@ -43,6 +44,7 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.profiles import Access
 from meshnode.model.tokens import plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows
+from meshnode.store.sqlite import meta
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileOptions, FileState, Position, Wait
 from meshnode.store.tables.pending_rows import RowId
@@ -349,10 +351,18 @@ class Preparation:
             state.released_position = state.gap = None
             state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
+        if stamp is None and state.gap is None and self._has_unrecorded_release(workspace, state):
+            state.gap = CaptureGap([table.name for table in tables], state.modified_ms, workspace.now_ms)
         state.position, state.note = session.next_position(workspace, known), None
         state.version = state.table_names = None  # a difference now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
         self._in_file.clear()
+
+    def _has_unrecorded_release(self, workspace: Workspace, state: FileState) -> bool:
+        """Return whether the file may have been released from this mesh, at a time that the store does not know."""
+        was_set_back = meta.read(workspace.tx, RESUMED) is not None
+        may_be_ours = was_set_back or state.existing in (Existing.UNIDENTIFIED, Existing.EDITED)
+        return may_be_ours and setup.has_any_mark(self._session.schema_version)
 
     def _is_copy(self, known: Position, catalog: Catalog, stamp: Stamp | None, tables: list[AppTable]) -> bool:
         """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note."""

@@ -90,6 +90,8 @@ class FileReader:
                 bindings.finish_scans(workspace.tx, session.file_no, scans)
             state.note, state.recount = newest, recount
             if Scan.MATCH in scans.values():  # the answers about the existing rows have been used
+                if state.existing in (Existing.MERGE, Existing.NEW):
+                    state.gap = None  # such a file never had the mesh's rows
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = state.released_position = None
                 state.was_ahead = False

@@ -56,6 +56,11 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
         state.wait = Wait.NONE
         state.awaits_peer = True
         state.was_ahead = True
+        # The rebuilt log has other positions, so they no longer say what a released file has shown.
+        if state.released_position:
+            state.released_position = 0
+        if state.gap is not None:
+            state.gap = msgspec.structs.replace(state.gap, position=None)
         return msgspec.msgpack.encode(state)
     return None
 

@@ -212,6 +212,11 @@ def has_mark(db: sqlite3.Connection, mark: int, *, is_migrated: bool) -> bool:
     return mark > 0 and 0 <= schema_version(db) - mark <= (_MARK_CHANGES if is_migrated else 0)
 
 
+def has_any_mark(cookie: int) -> bool:
+    """Return whether a `PRAGMA schema_version` shows that the file was once released."""
+    return cookie >= _FIRST_MARK
+
+
 def schema_checksum(catalog: Catalog, without: Collection[str]) -> int:
     """Return a checksum of the application's own schema, which adopting and releasing leave as it is."""
     own = (
