@@ -1,10 +1,15 @@
 """Histories in which a store is set back, while the application's file has writes that are not signed."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 
 import pytest
 
 import meshnode
+from meshnode.features.integrity.repair_service import repair_home
+from meshnode.home.directory import Home
+from meshnode.node.local import open_local
 from sim.apps.actions import heal
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
@@ -83,5 +88,23 @@ def test_a_row_that_was_deleted_after_a_forgotten_release_returns_with_a_conflic
         await b.node.resolve_conflict(conflict.id, prefer=conflict.ours.site)
         await act(mesh, b, "sync")
         assert [row["id"] for row in mesh.rows(a)["t0"]] == [2, 3]
+
+    assert play(script).findings == []
+
+
+def test_a_released_file_is_not_compared_with_the_positions_of_a_rebuilt_log():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1'), (2, 'v2')")
+        await act(mesh, b, "sync", "release")
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
+        await b.stop()
+        home = Home(b.home)
+        with closing(sqlite3.connect(home.database_path)) as db:
+            db.execute("DROP TABLE meshnode_log")
+        await repair_home(home, lambda: open_local(home, writing=True))
+        await heal(mesh)
+        await act(mesh, b, "sync")
+        assert [each.key for each in await b.node.conflicts()] == [{"id": 1}]
 
     assert play(script).findings == []
