@@ -127,7 +127,7 @@ async def test_through_standard_output_and_input(homes: tuple[Path, Path]) -> No
 
 def test_a_piped_bundle_is_never_on_disk_in_clear(homes, tmp_path, monkeypatch):
     a, b = homes
-    done(a, "put", "notes", "id=n1", f"title={random.Random(1).randbytes(30_000).hex()}")
+    done(a, "put", "notes", "id=n1", f"title={random.Random(1).randbytes(300_000).hex()}")  # exceeds a write buffer
     copies = {}
 
     def look():
