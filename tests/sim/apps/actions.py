@@ -111,7 +111,7 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
         await check(mesh, QUICK)
         mesh.synced_ms, mesh.synced_step = mesh.now_ms, mesh.history.step
         for each in mesh.members:
-            each.has_synced_events, each.has_lost_base = True, False
+            each.has_synced_events = True
     else:
         await mesh.wait(GLANCE_S)
 
@@ -255,7 +255,6 @@ async def rebuild(mesh: Mesh, device: Device, _chance: Chance) -> None:
 
 def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int) -> None:
     """Record what the device did since both its backup and the last `wait`, unless its file still shows that."""
-    device.has_lost_base = True
     device.has_synced_events &= backup_step > mesh.synced_step
     safe_step, shown = max(backup_step, mesh.synced_step), mesh.view(device)
     if not any(each.has_synced_events for each in mesh.members):

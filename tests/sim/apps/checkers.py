@@ -93,8 +93,6 @@ async def nothing_returns(state: State) -> Findings:
             state.excuse("written again")
         elif write.at_risk:
             state.excuse("replaced on a lost disk")
-        elif write.deleted_unwatched:
-            state.excuse("deleted without triggers or a base")
         else:
             yield Finding(f"{write}, is shown in {cell.table}{list(cell.key)} although {write.replaced} replaced it")
 

@@ -30,7 +30,6 @@ class Device:
         self.file_copy = b""  # the application's own backup
         self.backup_step = -1
         self.has_synced_events = False  # its store has all that the members had at the last `wait`
-        self.has_lost_base = False  # since then
         self.lost_attachments: list[str] = []
         self.is_running = self.is_adopted = self.is_isolated = self.is_full = False
         self.node: Node

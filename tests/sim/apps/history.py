@@ -44,7 +44,6 @@ class Write:
     replaced: list[tuple[str, int]] = field(default_factory=list)  # the device and step of each who saw and removed it
     rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
     repeated: bool = False  # a user wrote it again: by moving its row, reverting or resolving
-    deleted_unwatched: bool = False  # its row was deleted from a file with neither triggers nor a base
     put_back: bool = False  # an old copy of a file had it, after it was replaced
     at_risk: bool = False  # a disk was lost that may have had the only copy, or the only record of its replacement
 
@@ -68,7 +67,6 @@ class History:
         self._schema = schema
         self._issued: dict[Any, int] = {}
         self._edited_tags: dict[tuple[Cell, Any], str] = {}  # the tag of the row in which a user set a cell to a value
-        self._unwatched: dict[tuple[str, Write], Cell] = {}  # the values that a device's released file has shown
 
     def next_number(self) -> int:
         """Return the number to build the next value from."""
@@ -104,16 +102,10 @@ class History:
                         name = row["id"] if self._schema.has_text_key(table) else row["tag"]
                         yield Link(table, name, column, tags[row[column]])
 
-    def record(self, device: str, before: Rows, after: Rows, *, is_watched: bool = True) -> None:
+    def record(self, device: str, before: Rows, after: Rows) -> None:
         """Record what a user did to a file."""
         seen, left = self.view(before), self.view(after)
         self.replace(device, seen.keys() - left.keys())
-        if not is_watched:
-            self._unwatched |= {(device, write): cell for write, cell in seen.items()}
-            for (each, write), cell in self._unwatched.items():
-                write.deleted_unwatched |= each == device and cell.key not in map(key_of, after[cell.table])
-        else:
-            self._unwatched = {pair: cell for pair, cell in self._unwatched.items() if pair[0] != device}
         for write, cell in left.items():
             write.repeated |= write not in seen or seen[write].key != cell.key
         for value, cell in _cells(after):

@@ -194,13 +194,8 @@ class Mesh:
             except sqlite3.IntegrityError:  # a deferred foreign key
                 db.execute("ROLLBACK")
             else:
-                is_watched = device.is_adopted and not (device.has_lost_base and self._lacks_triggers(db))
-                self.history.record(device.name, before, self.history.rows(db), is_watched=is_watched)
+                self.history.record(device.name, before, self.history.rows(db))
                 self.did(device, "writes", "; ".join(done))
-
-    def _lacks_triggers(self, db: sqlite3.Connection) -> bool:
-        watched = db.execute("SELECT tbl_name FROM sqlite_master WHERE sql LIKE '%meshnode_notes%'")
-        return not {name for (name,) in watched}.issuperset(self.schema.synced)
 
     async def execute(self, device: Device, *statements: str) -> None:
         """Run statements as one transaction. Text like 'v1' in them is a new unique value."""
