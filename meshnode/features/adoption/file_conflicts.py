@@ -81,9 +81,11 @@ class FileConflict(NamedTuple):
     detail: Detail
 
 
-def keep_value(tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int) -> None:
+def keep_value(
+    tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int, *, status: Status = Status.OPEN
+) -> None:
     """Record that only one of two concurrent values could be kept."""
-    add(tx, row, Detail(VALUE, ours, theirs, column), now_ms, column, ours.value, theirs.rank)
+    add(tx, row, Detail(VALUE, ours, theirs, column), now_ms, column, ours.value, theirs.rank, status=status)
 
 
 def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status: Status = Status.OPEN) -> None:

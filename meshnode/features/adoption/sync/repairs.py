@@ -24,16 +24,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
-from msgspec.structs import replace
-
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.errors import UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference, Rule, Values, differing
-from meshnode.features.adoption.file_conflicts import VALUE, Detail, Version
+from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.sync import (
     base_rows,
     id_clashes,
@@ -306,18 +303,10 @@ class Repairs:
         """Make a restored row conflict with its delete: on every device if ancestry allows, or else on this one."""
         workspace, now_ms = self._workspace, self._workspace.now_ms
         cells = without_internal({name: value for each in changes for name, value in (each.columns or {}).items()})
-        # Declaring the cells that the delete cleared as `stale` makes the write concurrent with that delete.
-        conflict_free = workspace.latest_columns(workspace.tables[row[0]])
-        cleared = {
-            name: value for name, value in cells.items() if name not in stored.values and name not in conflict_free
-        }
-        is_shared = bool(cleared) and derives_conflict_with(workspace.context, workspace.tx, delete)
-        # A shared conflict loses the cells that are written later, so a closed record keeps all that came back.
-        detail = Detail(VALUE, Version.local(workspace.context.site, now_ms, cells), Version(delete, None))
-        status = Status.RESOLVED if is_shared else Status.OPEN
-        file_conflicts.add(workspace.tx, row, detail, now_ms, None, cells, delete, status=status)
+        view = FileView(workspace, row, stored, cells, changes)
+        view.add_conflict(None, Version.local(workspace.context.site, now_ms, cells), Version(delete, None))
         self._keep_losing_edits(row, cells)
-        return [replace(each, view=View(stale=cleared)) for each in changes] if is_shared else changes
+        return view.changes()
 
     def _keep_losing_edits(self, row: RowId, restored: Values) -> None:
         """Record a conflict for each edit that lost to the row's delete, and that the restored row lacks.

@@ -30,11 +30,11 @@ from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model.blobs import fits_reference
-from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import is_internal, lost_name
+from meshnode.model.tokens import is_internal, lost_name, without_internal
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
@@ -61,8 +61,12 @@ class FileView:
         """Keep both sides of a conflict. `written_by_app` has the columns that are certainly edits."""
         if self._workspace.merge_rules(self._table).get(column or "") is MergeRule.LATEST:
             return
+        tx, now_ms = self._workspace.tx, self._workspace.now_ms
         if not self._share(column, ours.value, theirs.rank, set(written_by_app)):
-            file_conflicts.keep_value(self._workspace.tx, self._row, column, ours, theirs, self._workspace.now_ms)
+            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms)
+        elif column is None and ours.value is not None and self._changes:
+            # The shared conflict loses the cells that are written later, so a closed record keeps all that came back.
+            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
 
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
         """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
@@ -95,6 +99,8 @@ class FileView:
             return False
         if column is None and value is None:  # our delete against their edits, which it leaves out already
             return bool(self._unseen) and all(map(self._can_share, self._unseen.values()))
+        if column is None and self._changes:
+            return self._share_restored_row(rank)
         if column is None:
             return self._share_deleted_row(value, rank, written_by_app)
         if rank != self._stored.state.columns.get(column):  # an event can only leave out the cell's current value
@@ -107,10 +113,19 @@ class FileView:
             {column: value}
         )
 
+    def _share_restored_row(self, delete: Rank) -> bool:
+        """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
+        written = {name for each in self._changes for name in without_internal(each.columns or {})}
+        cleared = written - self._stored.values.keys() - self._workspace.latest_columns(self._table)
+        if not cleared or delete != self._stored.state.tombstone:
+            return False
+        self._unseen.update(dict.fromkeys(sorted(cleared), delete))
+        return True
+
     def _share_deleted_row(self, row: Values, delete: Rank, written_by_app: set[str]) -> bool:
         """Try to sign the edits in the file's row as values that lost to a delete. Return success."""
         state = self._stored.state
-        if delete != state.tombstone or self._changes:  # it is not the row's last delete, or the file's row has won
+        if delete != state.tombstone:
             return False
         if state.exists and delete[SITE_OF_RANK] == self._workspace.context.site:
             return False  # an upsert by the deleter would make what is left of the row pass for a whole one
