@@ -22,6 +22,7 @@ from sim.chance import Chance
 from sim.watch import EXCUSE
 
 HIDING: Final = ("unique", "id", "orphan", "invalid")  # kinds of conflict that hide a whole row
+PER_FILE: Final = ("value", "cycle")  # kinds that depend on what one file held earlier, which no event records
 RETENTION: Final = ("compaction", "eviction", "history_days")
 FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
 CONTENT_WAIT_S: Final = 5
@@ -213,11 +214,11 @@ def _merged_with(state: State, name: str | None) -> set[str | None]:
 
 
 async def same_conflicts(state: State) -> Findings:
-    """Every device lists the same conflicts between writes, unless one ran an earlier release."""
+    """Every device lists the same conflicts, unless one ran an earlier release."""
     listed = {device: {each.id: each for each in state.open_conflicts(device)} for device in state.mesh.members}
     for one, other in () if state.mesh.has("upgrade") else permutations(listed, 2):
         for each in listed[one].values():
-            if each.kind == "write" and each.id not in listed[other]:
+            if each.kind not in PER_FILE and each.id not in listed[other]:
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
 
 
