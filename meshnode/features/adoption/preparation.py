@@ -30,7 +30,7 @@ from meshnode.features.adoption import lifecycle, store_move, undeclared_referen
 from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.adoption.migrations import announce, empty_file, table_set
 from meshnode.features.adoption.profiles import fit, sharing
@@ -77,7 +77,7 @@ class Preparation:
         with app_file.transaction(db):
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
             session.schema_version = app_file.schema_version(db)
-            session.present = present = {fold(name) for _, name in catalog if isinstance(name, str)}
+            session.present = present = {fold_case(name) for _, name in catalog if isinstance(name, str)}
             to_create = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
             if session.options.profile.access is Access.WHEN_CLOSED and not session.access.is_alone:
                 raise FileChangedError  # a profile has just arrived that forbids using the file while it is open
@@ -325,7 +325,7 @@ class Preparation:
         if options != file.options:
             adopted_files.save(tx, file.path, options, file.state)
         sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
-        lacking = (name for name in options.created if fold(name) not in present)
+        lacking = (name for name in options.created if fold_case(name) not in present)
         return [*copies, *(found for name in lacking for (found,) in tx.execute(sql, (name,)))]
 
     def _start_over(

@@ -240,7 +240,7 @@ class FileReader:
         """Yield the encoded key and the file's key of each shown base row that the file lacks."""
         after = b""
         while page := self._session.run(lambda workspace: base_rows.page(workspace.tx, table.no, after, PAGE_ROWS)):  # noqa: B023
-            shown = ((key, table.app.key_of(base.view)) for key, base in page if not base.hidden)
+            shown = ((key, table.app.key_of(base.file_row)) for key, base in page if not base.hidden)
             yield from (each for each in shown if app_file.read_row(self._db, table.app, each[1]) is None)
             after = page[-1][0]
 

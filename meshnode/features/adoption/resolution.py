@@ -226,7 +226,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
                     followed[row] = cells
                     continue
             parents = workspace.parent_table(reference)
-            key = repairs.parent_key(workspace, reference, base.own)
+            key = repairs.parent_key(workspace, reference, base.mesh_row)
             stored = None if key is None else store_rows.load(workspace.tx, parents, key)
             if key is None or stored is None:
                 raise UsageError(f"the row that this one refers to in {parents.text!r} is not known here: create it")

@@ -59,7 +59,7 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
         table, base = workspace.tables[row[0]].app, base_rows.get(workspace.tx, row)
         # An incomplete row was deleted by an application, which has dealt with its references.
         if len(table.key) == 1 and base is not None and base.hidden not in (Hidden.NO, Hidden.INCOMPLETE):
-            keys[table.name].update(_referable_key(table, base.view))
+            keys[table.name].update(_referable_key(table, base.file_row))
     for table_no, encoded in plan.moved:
         table, old_key = workspace.tables[table_no].app, key_of(encoded)
         if len(table.key) == 1:

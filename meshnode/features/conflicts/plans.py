@@ -204,7 +204,7 @@ class Plan:
         (entry, choice), workspace = pick, self._scope.workspace
         if workspace is not None and isinstance(choice, Side) and entry.kind in (Kind.CELL, Kind.DELETE):
             ranks = {name: choice.rank for each in self.changes.get(entry.row, ()) for name in each.columns or ()}
-            repairs.refuse_newer_values(workspace, workspace.tables[entry.row[0]], ranks)
+            repairs.require_migrated(workspace, workspace.tables[entry.row[0]], ranks)
 
     def _check_column(self, pick: Pick) -> None:
         """Raise UsageError if the file has no place for a chosen value that is not the cell's current one."""
@@ -273,7 +273,7 @@ class Plan:
         stored, base = store_rows.load(self._tx, table, row[1]), base_rows.get(self._tx, row)
         values = {
             **workspace.implied_defaults(table),
-            **(base.own if base else {}),
+            **(base.mesh_row if base else {}),
             **(stored.values if stored else {}),
         }
         for change in self.changes[row]:
@@ -312,7 +312,7 @@ def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes) -
     if base is None or base.hidden or table is None:
         return False
     return any(
-        workspace.parent_table(each).no == table_no and each.target.claim(each.wanted(base.view)) == claim
+        workspace.parent_table(each).no == table_no and each.target.claim(each.parent_values(base.file_row)) == claim
         for each in table.app.references
         if each.on_delete in ("CASCADE", "RESTRICT", "NO ACTION")
     )

@@ -92,8 +92,8 @@ def _restore_lost_rows(store: Tx, db: sqlite3.Connection, file: AdoptedFile, dam
         noted = app_file.noted_rows(db, table, file.state.captured_to)
         deleted = {row.key for row in noted if row.note is not None and row.note.deleted_ms is not None}
         for base in shown_rows(store, table_no):
-            key = table.key_of(base.view)
+            key = table.key_of(base.file_row)
             if key not in deleted and app_file.read_row(db, table, key) is None:
-                row = table.paths.in_file({name: base.view.get(name) for name in table.names})
+                row = table.paths.in_file({name: base.file_row.get(name) for name in table.names})
                 insert(Tx(db, no_fault), sqlite3, table.name, row | table.blanks)
     return bool(tables)

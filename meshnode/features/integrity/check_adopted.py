@@ -125,13 +125,13 @@ def _differences(tx: Tx, db: sqlite3.Connection, table_no: int, table: AppTable)
     """Yield the place and a description of each difference between a file's table and what the node last saw."""
     present = 0
     for base in shown_rows(tx, table_no):
-        key = table.key_of(base.view)
+        key = table.key_of(base.file_row)
         values = app_file.read_row(db, table, key)
         where = f"row {', '.join(map(repr, key))}"
         present += values is not None
         if values is None:
             yield where, "it is missing, and no delete was captured"
-        elif names := differing(values, table.paths.as_read(base.view), table.columns):
+        elif names := differing(values, table.paths.as_read(base.file_row), table.columns):
             yield where, f"column {names[0]!r} changed, and no write was captured"
     if app_file.count_rows(db, table) > present:
         # Rows with an unusable key never sync, so the node is not expected to know them.

@@ -123,7 +123,7 @@ def check_with_sqlite(db, tables, bases):
         db.execute("BEGIN")
         try:
             for name in names:
-                columns, view = tables[name].app.names, bases[name].view
+                columns, view = tables[name].app.names, bases[name].file_row
                 db.execute(f"INSERT INTO {tables[name].app.name} VALUES (:{', :'.join(columns)})", view)
             return not db.execute("PRAGMA foreign_key_check").fetchall()
         except sqlite3.IntegrityError:
@@ -134,7 +134,7 @@ def check_with_sqlite(db, tables, bases):
     shown = [name for name, base in bases.items() if not base.hidden]
     assert accepts(shown)
     for name, base in bases.items():
-        names_token = any(references.decode(each, base.own) for each in tables[name].app.references)
+        names_token = any(references.decode(each, base.mesh_row) for each in tables[name].app.references)
         if base.hidden and base.hidden is not Hidden.DUPLICATE and not (base.hidden is Hidden.ORPHAN and names_token):
             assert not accepts([*shown, name]), name
 
@@ -161,7 +161,9 @@ def visit(workspace, worlds, sequence):
                 seen.add(base.hidden)
                 assert bool(base.hidden) == bool(expected.hidden), (name, rows)
                 if not base.hidden:
-                    assert all(base.view[column] == expected.view[column] for column in tables[name].app.names), rows
+                    assert all(base.file_row[column] == expected.view[column] for column in tables[name].app.names), (
+                        rows
+                    )
             check_with_sqlite(db, tables, bases)
     return seen
 

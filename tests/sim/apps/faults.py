@@ -36,7 +36,7 @@ def _thrown_away(action: Action) -> Patch:
     def settle(original, workspace, page, row, *more):
         base = page.base(row)
         if base is not None and base.unsigned is not None and base.unsigned.action is action:
-            in_file = None if action is Action.DELETE else replace(base, values=base.own, kept={}, unsigned=None)
+            in_file = None if action is Action.DELETE else replace(base, values=base.mesh_row, kept={}, unsigned=None)
             page.finish(row, in_file)
         return original(workspace, page, row, *more)
 

@@ -41,7 +41,7 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
 
     It lasts until the connection is closed or reads the schema again.
     """
-    synced = {sql_text.fold(table.name): table for table in tables}
+    synced = {sql_text.fold_case(table.name): table for table in tables}
     plain = {each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql}
     copies, failed = _copy_triggers(db, synced)
     _load(db, plain, copies)
@@ -87,7 +87,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
 
 def _local_part(step: str, synced: AppTable | None) -> str | None:
     """Return the part of a write that replication does not repeat. `synced` is its table, unless that is local."""
-    return step if synced is None else sql_text.only_assigning(step, [*map(sql_text.fold, synced.local)])
+    return step if synced is None else sql_text.only_assigning(step, [*map(sql_text.fold_case, synced.local)])
 
 
 def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iterable[_Copy]) -> None:

@@ -6,7 +6,7 @@ import sqlite3
 from itertools import groupby
 from typing import NamedTuple
 
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.model.profiles import Profile, parents_of
 
 
@@ -50,9 +50,9 @@ def of_table(db: sqlite3.Connection, table: str, profile: Profile) -> list[Forei
 
 def _is_corrected(db: sqlite3.Connection, key: ForeignKey, stated: list[ForeignKey]) -> bool:
     """Return whether the profile contradicts a declared key. One that is never enforced may be wrong."""
-    parents = {fold(each.parent) for each in stated if each.columns == key.columns}
-    if fold(key.parent) not in parents:
+    parents = {fold_case(each.parent) for each in stated if each.columns == key.columns}
+    if fold_case(key.parent) not in parents:
         return bool(parents)
     # The parent is the same, but a stated reference always leads to its primary key.
     primary = db.execute("SELECT lower(name) FROM pragma_table_info(?, 'main') WHERE pk", (key.parent,)).fetchall()
-    return len(primary) == len(key.parent_columns) == 1 and primary[0][0] != fold(key.parent_columns[0])
+    return len(primary) == len(key.parent_columns) == 1 and primary[0][0] != fold_case(key.parent_columns[0])

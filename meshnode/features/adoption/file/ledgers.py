@@ -24,7 +24,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file import foreign_keys
 from meshnode.features.adoption.file.naming import split_words
 from meshnode.features.adoption.file.schema import application_tables
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.model.schema_records import MAX_STEPS, STEP_BYTES, FileVersion
 from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.store.tables.definition import quote
@@ -74,12 +74,12 @@ _SAMPLE_ROWS: Final = 64
 
 def has_tool_name(name: str) -> bool:
     """Return whether migration tools give this name to a table of theirs."""
-    return fold(name) in _USUAL_NAMES or fold(name) in _TOOL_STATE
+    return fold_case(name) in _USUAL_NAMES or fold_case(name) in _TOOL_STATE
 
 
 def is_tool_table(name: str, options: FileOptions) -> bool:
     """Return whether a migration tool records in this table what it did to this one file."""
-    return has_tool_name(name) if options.ledgers is None else name in options.ledgers or fold(name) in _TOOL_STATE
+    return has_tool_name(name) if options.ledgers is None else name in options.ledgers or fold_case(name) in _TOOL_STATE
 
 
 def is_scratch(name: str) -> bool:
@@ -128,13 +128,14 @@ def _candidates(db: sqlite3.Connection, options: FileOptions) -> list[str]:
         name
         for name in application_tables(db)
         if isinstance(name, str)
-        if fold(name) in _USUAL_NAMES or (options.profile.is_local(name) and _LOOKS_LIKE_LEDGER.search(fold(name)))
+        if fold_case(name) in _USUAL_NAMES
+        or (options.profile.is_local(name) and _LOOKS_LIKE_LEDGER.search(fold_case(name)))
     ]
 
 
 def _is_ledger(db: sqlite3.Connection, table: str) -> bool:
     """Return whether a candidate's columns or rows bear out its name."""
-    if fold(table) in _OF_ONE_TOOL:
+    if fold_case(table) in _OF_ONE_TOOL:
         return bool(_query(db, table))
     types = _column_types(db, table)
     words = {name: " ".join(split_words(name)) for name in types}
@@ -145,7 +146,7 @@ def _is_ledger(db: sqlite3.Connection, table: str) -> bool:
     if foreign_keys.declared(db, table) or (len(unusual) > 1 and 2 * len(unusual) >= len(types)):
         return False
     # It has a column such as `checksum`, only ids and times, TypeORM's layout, or a name such as `schema_version`.
-    if typical or not others or types == _TYPEORM or _ABOUT_DATABASE.search(fold(table)):
+    if typical or not others or types == _TYPEORM or _ABOUT_DATABASE.search(fold_case(table)):
         return True
     return any(_names_migrations(db, table, name) for name in others)
 
@@ -165,12 +166,12 @@ def _has_steps(db: sqlite3.Connection, table: str, steps: Collection[bytes]) -> 
 
 def _column_types(db: sqlite3.Connection, table: str) -> dict[str, str]:
     found = db.execute("SELECT name, type FROM pragma_table_info(?, 'main')", (table,))
-    return {name: fold(str(declared)) for name, declared in found if isinstance(name, str)}
+    return {name: fold_case(str(declared)) for name, declared in found if isinstance(name, str)}
 
 
 def _query(db: sqlite3.Connection, table: str) -> str:
     """Return a query for a ledger's migration names, or an empty string if no column has them."""
-    columns = [*map(fold, _column_types(db, table))]
+    columns = [*map(fold_case, _column_types(db, table))]
     names = next((each for each in _NAME_COLUMNS if set(each) <= set(columns)), columns if len(columns) == 1 else ())
     return f"SELECT {', '.join(map(quote, names))} FROM main.{quote(table)}" if names else ""  # noqa: S608
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from meshnode.features.adoption.file import foreign_keys
 from meshnode.features.adoption.file.app_file import needs_application_code
 from meshnode.features.adoption.file.foreign_keys import ForeignKey
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.model.profiles import Profile
@@ -31,7 +31,7 @@ class _Link:
 
     def __init__(self, db: sqlite3.Connection, key: ForeignKey, parent: AppTable) -> None:
         self.key, self.parent, self._db = key, parent, db
-        names = {fold(name): name for name in parent.names}
+        names = {fold_case(name): name for name in parent.names}
         self.parent_columns = [names[name] for name in key.parent_columns]
         self._table, self._columns = f"main.{quote(key.table)}", [*map(quote, key.columns)]
         # SQLite compares a foreign key with the collations of the parent's index.
@@ -127,18 +127,18 @@ def _loses_value(edit: Edit) -> bool:
 
 def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> list[_Link]:
     """Return the references of local tables to synced ones, including those through another local table's key."""
-    parents = {fold(table.name): table for table in synced}
+    parents = {fold_case(table.name): table for table in synced}
     keys = []
     for key in _foreign_keys(db, profile):
-        if (table := parents.get(fold(key.table))) is None:
+        if (table := parents.get(fold_case(key.table))) is None:
             keys.append(key)
-        elif {*key.columns} <= {*map(fold, table.local)}:  # a local column must not delete a synced row
+        elif {*key.columns} <= {*map(fold_case, table.local)}:  # a local column must not delete a synced row
             keys.append(key._replace(on_delete="SET NULL") if key.on_delete == "CASCADE" else key)
     found = []
     for key in (each for each in keys if each.parent in parents):
         parent = parents[key.parent]
-        wanted = key.parent_columns or tuple(map(fold, parent.key_names))
-        if len(wanted) == len(key.columns) and {*wanted} <= {*map(fold, parent.names)}:
+        wanted = key.parent_columns or tuple(map(fold_case, parent.key_names))
+        if len(wanted) == len(key.columns) and {*wanted} <= {*map(fold_case, parent.names)}:
             found.append(key._replace(parent_columns=wanted))
     for link in found:  # the loop also visits the links that it appends, and so follows whole chains
         found += [each for key in keys if (each := _through(db, key, link)) and each not in found]
@@ -150,7 +150,7 @@ def _through(db: sqlite3.Connection, key: ForeignKey, link: ForeignKey) -> Forei
 
     If a local `covers.book_id` refers to `books`, and `thumbnails` refers to `covers.book_id`, both follow the book.
     """
-    if key.parent != fold(link.table) or link.on_update in _CLEARS:
+    if key.parent != fold_case(link.table) or link.on_update in _CLEARS:
         return None
     primary = db.execute("SELECT lower(name) FROM pragma_table_info(?, 'main') WHERE pk ORDER BY pk", (link.table,))
     by_target = dict(zip(key.parent_columns or [name for (name,) in primary], key.columns, strict=False))
@@ -166,5 +166,5 @@ def _foreign_keys(db: sqlite3.Connection, profile: Profile) -> Iterator[ForeignK
     sql = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%' ORDER BY name"
     tables = (name for (name,) in db.execute(sql).fetchall() if isinstance(name, str))
     for key in (key for name in tables for key in foreign_keys.of_table(db, name, profile)):
-        columns, targets = tuple(map(fold, key.columns)), tuple(map(fold, key.parent_columns))
-        yield key._replace(columns=columns, parent=fold(key.parent), parent_columns=targets)
+        columns, targets = tuple(map(fold_case, key.columns)), tuple(map(fold_case, key.parent_columns))
+        yield key._replace(columns=columns, parent=fold_case(key.parent), parent_columns=targets)

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from meshnode.features.adoption.file import foreign_keys
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.model.profiles import Profile
 
@@ -34,18 +34,18 @@ def missing_parents(
     db: sqlite3.Connection, tables: Iterable[str], local: Collection[str], profile: Profile
 ) -> list[MissingParent]:
     """Return the declared and the likely references from `tables` to the `local` ones."""
-    children, parents = set(tables), {fold(name): name for name in local}
+    children, parents = set(tables), {fold_case(name): name for name in local}
     if not (children and parents):
         return []
     keys = [key for table in children for key in foreign_keys.of_table(db, table, profile)]
     found = [MissingParent(key.table, key.columns[0], key.parent) for key in keys]
     for each in Suspects(db, profile).all:
         # If several tables fit equally well and all are local, it does not matter which is the parent.
-        is_local_anyway = each.tied and all(fold(name) in parents for name in each.tied)
+        is_local_anyway = each.tied and all(fold_case(name) in parents for name in each.tied)
         parent = each.tied[0] if is_local_anyway else each.likely
         found.append(MissingParent(each.table, each.column, parent, each.evidence))
     return sorted(
-        each._replace(parent=parents[fold(each.parent)])
+        each._replace(parent=parents[fold_case(each.parent)])
         for each in found
-        if each.table in children and fold(each.parent) in parents
+        if each.table in children and fold_case(each.parent) in parents
     )

@@ -6,7 +6,7 @@ import re
 from enum import IntEnum
 from typing import Final
 
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 
 _ID_WORDS: Final = frozenset(("id", "guid", "uuid", "uid", "key", "ref", "fk"))
 _NUMBER_WORDS: Final = frozenset(("no", "nr", "num", "number", "code"))
@@ -74,8 +74,8 @@ class ColumnName:
 
 
 def split_words(name: str) -> list[str]:
-    """Split a name at underscores and capitals, and fold it."""
-    return [fold(word) for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[^\W_A-Z]+", name)] or [name or "_"]
+    """Split a name at underscores and capitals, and lower-case it."""
+    return [fold_case(word) for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[^\W_A-Z]+", name)] or [name or "_"]
 
 
 def singulars(word: str) -> set[str]:

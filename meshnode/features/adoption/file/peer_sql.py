@@ -17,7 +17,7 @@ from typing import Final
 
 from meshnode.features.adoption.file import sql_text
 from meshnode.features.adoption.file.setup import AUTOINCREMENT
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.model.profiles import match
 from meshnode.model.schema_records import SchemaObject
 from meshnode.store.tables.definition import quote
@@ -38,20 +38,20 @@ def matches(patterns: Iterable[str], name: str) -> bool:
 
 def read_objects(db: sqlite3.Connection, tables: Collection[str]) -> dict[str, tuple[SchemaObject, ...]]:
     """Return each table, followed by its indexes and triggers and the views that name it."""
-    found: dict[str, list[SchemaObject]] = {fold(name): [] for name in tables}
+    found: dict[str, list[SchemaObject]] = {fold_case(name): [] for name in tables}
     for kind, name, table, sql in _schema(db):
-        owners = sql_text.names_in(sql) if kind == "view" else {fold(table)}
+        owners = sql_text.names_in(sql) if kind == "view" else {fold_case(table)}
         for owner in found.keys() & owners:
             # Leave out the marked AUTOINCREMENT that adoption added, to get the application's own statement.
             found[owner].append(SchemaObject(name, sql.replace(AUTOINCREMENT, "")))
-    return {name: tuple(found[fold(name)]) for name in tables}
+    return {name: tuple(found[fold_case(name)]) for name in tables}
 
 
 def private_names(db: sqlite3.Connection, synced: Collection[str]) -> set[str]:
     """Return the folded names of the tables whose rows stay on this device, and of the views that read those."""
     objects = list(_schema(db))
-    private = {fold(name) for kind, name, _, _ in objects if kind == "table" and name not in synced}
-    views = {fold(name): sql_text.names_in(sql) for kind, name, _, sql in objects if kind == "view"}
+    private = {fold_case(name) for kind, name, _, _ in objects if kind == "table" and name not in synced}
+    views = {fold_case(name): sql_text.names_in(sql) for kind, name, _, sql in objects if kind == "view"}
     while more := {name for name, words in views.items() if words & private} - private:
         private |= more
     return private
@@ -76,9 +76,9 @@ def create(
 
 def is_needed(db: sqlite3.Connection, table: str, dropped: Collection[str]) -> bool:
     """Return whether a trigger or foreign key names a table, apart from those of the tables that are `dropped`."""
-    gone = set(map(fold, dropped))
-    staying = (sql for kind, _, owner, sql in _schema(db) if kind != "view" and fold(owner) not in gone)
-    return any(fold(table) in sql_text.names_in(sql) for sql in staying)
+    gone = set(map(fold_case, dropped))
+    staying = (sql for kind, _, owner, sql in _schema(db) if kind != "view" and fold_case(owner) not in gone)
+    return any(fold_case(table) in sql_text.names_in(sql) for sql in staying)
 
 
 def drop(db: sqlite3.Connection, table: str) -> None:
@@ -94,7 +94,7 @@ def _schema(db: sqlite3.Connection) -> Iterator[tuple[str, str, str, str]]:
     """Yield the type, name, table and SQL of the application's objects: tables first, and then by age."""
     rows = db.execute("SELECT type, name, tbl_name, sql FROM main.sqlite_master ORDER BY type <> 'table', rowid")
     readable = (row for row in rows.fetchall() if all(isinstance(each, str) for each in row))
-    return (row for row in readable if not fold(row[1]).startswith(_RESERVED))
+    return (row for row in readable if not fold_case(row[1]).startswith(_RESERVED))
 
 
 def _exists(db: sqlite3.Connection, name: str) -> bool:
@@ -105,13 +105,13 @@ def _check_words(statement: SchemaObject, patterns: Collection[str], private: se
     """Raise RefusedError for any other kind of statement, or a body that reads or writes what it must not."""
     name, sql = statement.name, statement.sql
     start = _START.match(sql)
-    if start is None or "\0" in sql or _BYTE_ORDER_MARK in sql or fold(name).startswith(_RESERVED):
+    if start is None or "\0" in sql or _BYTE_ORDER_MARK in sql or fold_case(name).startswith(_RESERVED):
         raise RefusedError(f"{name!r} is not a plain table, index, trigger or view")
     if start[1] not in ("TRIGGER", "VIEW"):
         return
     if hidden := [word for word in sql_text.names_in(sql) if word in private or word.startswith(_RESERVED)]:
         raise RefusedError(f"{name!r} names {min(hidden)!r}, which stays on this device")
-    if others := [each for each in sql_text.written_tables(sql) if not matches(map(fold, patterns), each)]:
+    if others := [each for each in sql_text.written_tables(sql) if not matches(map(fold_case, patterns), each)]:
         raise RefusedError(f"trigger {name!r} writes to {min(others)!r}, which matches no accepted pattern")
 
 

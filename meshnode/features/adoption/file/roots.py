@@ -19,7 +19,7 @@ import msgspec
 from meshnode.errors import StoreError
 from meshnode.features.adoption.file import app_file, checkout_schema, foreign_keys, sql_text
 from meshnode.features.adoption.file.paths import Root
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote
@@ -50,16 +50,16 @@ def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, fold
     keys = {}  # the key columns of each table
     for table in tables if folders else ():
         columns = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main') ORDER BY pk", (table,)).fetchall()
-        keys[fold(table)] = [name for name, in_key in columns if in_key] or [*profile.table(table).key]
+        keys[fold_case(table)] = [name for name, in_key in columns if in_key] or [*profile.table(table).key]
         for name in (name for name, _ in columns if isinstance(name, str)):
-            names[fold(table), fold(name)] = (table, name)
+            names[fold_case(table), fold_case(name)] = (table, name)
             if (root := profile.table(table).paths.get(name, "")) in folders:
-                found[fold(table), fold(name)] = Root.at(root, folders[root])
+                found[fold_case(table), fold_case(name)] = Root.at(root, folders[root])
     links = [
-        ((fold(table), fold(column)), (fold(key.parent), fold(target)))
+        ((fold_case(table), fold_case(column)), (fold_case(key.parent), fold_case(target)))
         for table in (tables if found else ())
         for key in foreign_keys.of_table(db, table, profile)
-        for column, target in zip(key.columns, key.parent_columns or keys.get(fold(key.parent), ()), strict=False)
+        for column, target in zip(key.columns, key.parent_columns or keys.get(fold_case(key.parent), ()), strict=False)
     ]
     # Also through chains of references.
     while more := {child: found[parent] for child, parent in links if parent in found and child not in found}:

@@ -13,7 +13,7 @@ from meshnode.errors import RegistrationError
 from meshnode.features.adoption.file import foreign_keys, newer_sqlite, roots, sql_text, unique_rules
 from meshnode.features.adoption.file.paths import Paths
 from meshnode.features.adoption.file.row_checks import RowChecks
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Reference, Unique
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.collations import BUILT_IN, Collation, define_collations
@@ -51,7 +51,7 @@ def application_tables(db: sqlite3.Connection) -> list[str | UnreadableText]:
 
     def is_internal(name: str) -> bool:
         part = _SHADOW.match(name)  # SQLite recognizes the parts only of virtual tables whose module it has
-        return fold(name).startswith(("sqlite_", "meshnode_")) or (part is not None and part[1] in virtual)
+        return fold_case(name).startswith(("sqlite_", "meshnode_")) or (part is not None and part[1] in virtual)
 
     return [name for name, kind in found if kind == "table" and not (isinstance(name, str) and is_internal(name))]
 
@@ -70,7 +70,7 @@ def describe(db: sqlite3.Connection, names: Collection[str], profile: Profile) -
         try:
             if name not in ordinary:
                 raise RegistrationError("the file has no ordinary table with this name")
-            tables[fold(name)] = replace(_describe(db, name, profile), paths=Paths(recorded.get(name, {})))
+            tables[fold_case(name)] = replace(_describe(db, name, profile), paths=Paths(recorded.get(name, {})))
         except RegistrationError as error:
             reasons[name] = str(error)
     linked = {each.name: replace(each, references=_references(db, each, tables, profile)) for each in tables.values()}
@@ -102,7 +102,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         if rowid_key:
             _check_unreferenced(db, name, declared_key[0], profile)
             del stored[declared_key[0]]
-        rowid = declared_key[0] if rowid_key else _rowid_name({fold(each.name) for each in columns})
+        rowid = declared_key[0] if rowid_key else _rowid_name({fold_case(each.name) for each in columns})
         rowid_key, declared_key = False, ()
     if rowid_key:
         uniques.append(Unique((quote(declared_key[0]),), ("BINARY",), declared_key, is_key=True))
@@ -113,17 +113,17 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     generated = sql_text.computed_names(sql, "AS")
     checked = sql_text.computed_names(sql, "CHECK")
     claimed = sql_text.names_in(" ".join(part or "" for each in others for part in (*each.terms, each.condition)))
-    generated_columns = {fold(each.name) for each in columns if each.is_generated}
+    generated_columns = {fold_case(each.name) for each in columns if each.is_generated}
 
     def read_by(words: set[str]) -> frozenset[str]:
         """Return the stored columns that these words name, directly or perhaps through a generated column."""
         words = words | generated if words & generated_columns else words
-        return frozenset(column for column in stored if fold(column) in words)
+        return frozenset(column for column in stored if fold_case(column) in words)
 
     local = {column: stored[column] for column in stated.local_columns if column in stored}
     checks = map(read_by, sql_text.expression_names(sql, "CHECK"))
     _check_local(local.keys(), {*key.columns, *read_by(claimed)}, checks)
-    if rowid and fold(rowid) in claimed:
+    if rowid and fold_case(rowid) in claimed:
         raise RegistrationError(f"the profile's `key` cannot replace its id {rowid}, which a UNIQUE index reads")
     table = AppTable(
         name=name,
@@ -143,7 +143,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     )
     _check_names(table)
     _check_writable(db, table)
-    if generated_columns and (missing := generated.intersection(map(fold, RowChecks(table).missing_code))):
+    if generated_columns and (missing := generated.intersection(map(fold_case, RowChecks(table).missing_code))):
         if needed := newer_sqlite.needed_for(min(missing)):
             raise RegistrationError(f"the function {min(missing)} of a generated column needs {needed}")
         raise RegistrationError(f"a generated column needs the application's own function {min(missing)}")
@@ -203,7 +203,9 @@ def _check_unreferenced(db: sqlite3.Connection, table: str, column: str, profile
     """Raise RegistrationError if a table refers to an id that would differ between devices."""
     children = (name for name in application_tables(db) if isinstance(name, str))
     for key in (key for child in children for key in foreign_keys.of_table(db, child, profile)):
-        if fold(key.parent) == fold(table) and fold(column) in map(fold, key.parent_columns or [column]):
+        if fold_case(key.parent) == fold_case(table) and fold_case(column) in map(
+            fold_case, key.parent_columns or [column]
+        ):
             raise RegistrationError(
                 f"the profile's `key` cannot replace its id, because {key.table}.{key.columns[0]} refers to that"
             )
@@ -256,18 +258,18 @@ def _references(
     db: sqlite3.Connection, table: AppTable, tables: Mapping[str, AppTable], profile: Profile
 ) -> tuple[Reference, ...]:
     """Return the foreign keys to synced tables. Those that SQLite itself could not check are left out."""
-    own = {fold(name): name for name in table.names}
+    own = {fold_case(name): name for name in table.names}
     found: dict[str, Reference] = {}
     for key in foreign_keys.of_table(db, table.name, profile):
-        parent = tables.get(fold(key.parent))
-        if parent is None or not own.keys() >= set(map(fold, key.columns)):
+        parent = tables.get(fold_case(key.parent))
+        if parent is None or not own.keys() >= set(map(fold_case, key.columns)):
             continue
-        children = (own[fold(name)] for name in key.columns)
-        by_target = dict(zip(map(fold, key.parent_columns or parent.key_names), children, strict=False))
+        children = (own[fold_case(name)] for name in key.columns)
+        by_target = dict(zip(map(fold_case, key.parent_columns or parent.key_names), children, strict=False))
         declared = {column.name: column for column in (*parent.key, *parent.columns.values())}
         for target in parent.uniques:
-            if target.columns and set(map(fold, target.columns)) == by_target.keys():
-                columns = tuple(by_target[fold(name)] for name in target.columns)
+            if target.columns and set(map(fold_case, target.columns)) == by_target.keys():
+                columns = tuple(by_target[fold_case(name)] for name in target.columns)
                 integers = tuple(declared[name].affinity in _NUMERIC for name in target.columns)
                 reference = Reference(columns, parent.name, target, key.on_delete, integers, key.is_alternative)
                 found.setdefault(reference.cell, reference)

@@ -65,7 +65,7 @@ def has_traces(catalog: Catalog) -> bool:
 def check_names_free(catalog: Catalog) -> None:
     """Raise StoreError if the application uses the name of one of the node's tables."""
     for (_, name), sql in catalog.items():
-        own = sql_text.fold(name) if isinstance(name, str) else ""
+        own = sql_text.fold_case(name) if isinstance(name, str) else ""
         # Without the closing parenthesis, because the table of notes gains key columns.
         if own in _OWN_TABLES and not (isinstance(sql, str) and sql.startswith(_create(own)[:-1])):
             raise StoreError(f"the name {name!r} is reserved for the node: rename or drop it first")
@@ -293,7 +293,7 @@ def _has_triggers(catalog: Catalog, table: AppTable) -> bool:
 
 def _running_earlier(catalog: Catalog, table: AppTable) -> list[str]:
     """Return the application's triggers that run between a write to the table and one of its capture triggers."""
-    own, name = _triggers(table), sql_text.fold(table.name)
+    own, name = _triggers(table), sql_text.fold_case(table.name)
     # The catalog ends with the triggers, oldest first. Those after the first capture trigger are newer, and run first.
     newer = dropwhile(lambda key: key[1] not in own, catalog)
     found = (catalog[key] for key in newer if not is_capture_trigger(key[1]))

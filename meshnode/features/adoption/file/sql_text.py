@@ -22,7 +22,7 @@ _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
 
 
-def fold(name: str) -> str:
+def fold_case(name: str) -> str:
     """Return a name as SQLite compares it: only ASCII letters lose their case."""
     return name.translate(_ASCII_LOWER)
 
@@ -218,7 +218,7 @@ def _tokens(sql: str) -> list[_Token]:
         if match["skip"] is None:
             text = match[0]
             depth -= text == ")"
-            tokens.append(_Token(text.upper(), fold(_unquoted(text)), match.start(), match.end(), depth))
+            tokens.append(_Token(text.upper(), fold_case(_unquoted(text)), match.start(), match.end(), depth))
             depth += text == "("
     return tokens
 

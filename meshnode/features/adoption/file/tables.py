@@ -18,7 +18,7 @@ import msgspec
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.file.paths import Paths
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.model.collations import Collation
 from meshnode.model.profiles import OnClash
 from meshnode.model.tokens import parent_name
@@ -128,7 +128,7 @@ class Reference:
         assert self.target.columns is not None
         return self.target.columns
 
-    def wanted(self, row: Mapping[str, Any]) -> list[Any]:
+    def parent_values(self, row: Mapping[str, Any]) -> list[Any]:
         """Return the values that the parent must have."""
         return [
             as_integer(row.get(name)) if cast else row.get(name)
@@ -213,7 +213,9 @@ class AppTable:
     @cached_property
     def blanks(self) -> Values:
         """What an arriving row gets in the local columns that are NOT NULL and have no default."""
-        required = (each for each in self.local.values() if each.not_null and fold(each.default or "null") == "null")
+        required = (
+            each for each in self.local.values() if each.not_null and fold_case(each.default or "null") == "null"
+        )
         return {column.name: blank(column) for column in required}
 
     def named(self, key: Sequence[Any]) -> Values:
@@ -318,7 +320,7 @@ def _comparable(value: Any, collation: str) -> Any:
     if type(value) is str:
         if isinstance(collation, Collation):
             return collation.sort_key(value)
-        return fold(value) if collation == "NOCASE" else value.rstrip(" ") if collation == "RTRIM" else value
+        return fold_case(value) if collation == "NOCASE" else value.rstrip(" ") if collation == "RTRIM" else value
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value
 
 

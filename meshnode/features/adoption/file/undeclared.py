@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from meshnode.features.adoption.file import foreign_keys, ledgers, sql_text
 from meshnode.features.adoption.file.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.adoption.file.schema import application_tables
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import as_integer
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.affinity import Affinity, affinity_of
@@ -155,7 +155,7 @@ class Suspects:
             stated = self._profile.table(table.name).references
             for column, declared_type in table.types.items():
                 name = f"{table.name}.{column}"
-                if fold(column) in table.declared or column in stated or _NEVER_A_KEY.search(declared_type):
+                if fold_case(column) in table.declared or column in stated or _NEVER_A_KEY.search(declared_type):
                     continue
                 seen = {*table.sample.get(column, ()), *islice(self._incoming.get(name, ()), _SAMPLE_ROWS)}
                 values = sorted((each for each in seen - _NO_ROW if type(each) in (int, str, bytes)), key=repr)
@@ -170,7 +170,7 @@ class Suspects:
         is_primary = table.is_primary and column.name == table.key
         if is_primary and (naming.abbreviates(table.naming) or naming.match(table.naming)):  # the table's own id
             return {}
-        compared = self._comparisons.get((table.name, fold(column.name)), {})
+        compared = self._comparisons.get((table.name, fold_case(column.name)), {})
         for name, parent in self._tables.items():
             match = naming.match(parent.naming, is_own=parent is table)
             if is_primary and match is not Match.WHOLE:  # a key refers to another only in a one-to-one relation
@@ -234,14 +234,14 @@ class Suspects:
     @cached_property
     def _comparisons(self) -> dict[tuple[str, str], dict[str, str]]:
         """For a table and a folded column, the trigger or view that compares it with each table's key."""
-        tables = {fold(name): each for name, each in self._tables.items()}
-        columns = {name: set(map(fold, each.types)) for name, each in tables.items()}
-        keys = {(name, fold(each.key)) for name, each in tables.items() if each.key and each.is_primary}
+        tables = {fold_case(name): each for name, each in self._tables.items()}
+        columns = {name: set(map(fold_case, each.types)) for name, each in tables.items()}
+        keys = {(name, fold_case(each.key)) for name, each in tables.items() if each.key and each.is_primary}
         found: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
         sql = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE type IN ('trigger', 'view') ORDER BY 1, 2"
         for kind, name, own_table, text in self._db.execute(sql).fetchall():
             is_readable = all(isinstance(each, str) for each in (name, own_table, text))
-            for pair in sql_text.equated_columns(text, fold(own_table), columns) if is_readable else ():
+            for pair in sql_text.equated_columns(text, fold_case(own_table), columns) if is_readable else ():
                 for child, parent in (pair, pair[::-1]):
                     if parent in keys and child not in keys:
                         found[tables[child[0]].name, child[1]].setdefault(tables[parent[0]].name, f"{kind} {name}")
@@ -302,7 +302,7 @@ def _present(db: sqlite3.Connection, table: str, column: str, values: Collection
 def _read_table(db: sqlite3.Connection, name: str) -> _Table:
     """Read a table's columns and a sample of its rows, and choose the column that a reference would name."""
     rows = db.execute("SELECT name, type, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
-    types = {column: fold(str(declared)) for column, declared, _ in rows if isinstance(column, str)}
+    types = {column: fold_case(str(declared)) for column, declared, _ in rows if isinstance(column, str)}
     primary = [column for column, _, in_key in rows if in_key and column in types]
     indexes = db.execute(
         "SELECT c.name, \"unique\" AND count(*) OVER (PARTITION BY i.name) = 1 FROM pragma_index_list(?, 'main') AS i,"
@@ -312,14 +312,16 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
     indexed = {*primary, *(column for column, _ in indexes)}
     unique = [column for column, is_alone in indexes if is_alone and column in types]
     # Without a primary key, take a unique column, or else one called `id`.
-    keys = primary or [*unique, *(column for column in types if fold(column) == "id" and column not in indexed)][:1]
+    keys = (
+        primary or [*unique, *(column for column in types if fold_case(column) == "id" and column not in indexed)][:1]
+    )
     table = _Table(
         name=name,
         naming=TableName(name),
         types=types,
         key=keys[0] if len(keys) == 1 else None,
         is_primary=bool(primary),
-        declared={fold(column) for key in foreign_keys.declared(db, name) for column in key.columns},
+        declared={fold_case(column) for key in foreign_keys.declared(db, name) for column in key.columns},
         indexed=indexed,
     )
     short = ", ".join(f"CASE WHEN length({quote(each)}) <= {_KEY_LENGTH} THEN {quote(each)} END" for each in types)

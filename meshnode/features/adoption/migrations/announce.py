@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import merge_rules
 from meshnode.engine.schema.publishing import publish
-from meshnode.features.adoption.migrations import columns
 from meshnode.features.adoption.migrations.versions import version_of
 from meshnode.features.adoption.profiles.sharing import published_form
+from meshnode.features.adoption.sync import limits
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, read_bindings, store_type
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.policy import TableClass
@@ -110,7 +110,7 @@ def _definition(
         replace(
             _name_and_type(column),
             not_null=column.not_null,
-            default=default if columns.is_small(default := table.checks.defaults.get(name)) else None,
+            default=default if limits.fits_definition(default := table.checks.defaults.get(name)) else None,
             renamed_from=binding.renamed.get(name, ""),
             filler=binding.fillers.get(name),
             rewritten_by=tuple(binding.rewritten_by.get(name, ())),

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from itertools import filterfalse
 
 from meshnode.features.adoption.file.naming import TableName
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import differing
 from meshnode.features.adoption.migrations.versions import Order
 from meshnode.features.adoption.questions import about_table_named_by_id, flags
@@ -47,7 +47,7 @@ class TableWaits:
         self._defined: set[str] = set()  # missing tables that another device's copy of this file has
         self._identifiers: dict[int, dict[str, str]] = {}
         if options.check_versions:
-            lacking = (name for name in workspace.mesh.versions.created if fold(name) not in present)
+            lacking = (name for name in workspace.mesh.versions.created if fold_case(name) not in present)
             self._created = set(filterfalse(options.profile.is_local, lacking))
             self._defined = set(filterfalse(options.profile.is_local, self._tables_elsewhere(options.schema, present)))
 
@@ -81,7 +81,7 @@ class TableWaits:
         table, stored = changed
         identifiers, values = self._identifiers_in(table), stored.values
         texts = (value for value in map(values.get, table.app.columns) if isinstance(value, str))
-        words = (fold(str(each)) for each in (*table.app.key_of(values), *texts))
+        words = (fold_case(str(each)) for each in (*table.app.key_of(values), *texts))
         return self._record_wait(identifiers[word] for word in words if word in identifiers)
 
     def _record_wait(self, tables: Iterable[str]) -> bool:
@@ -112,7 +112,7 @@ class TableWaits:
         workspace, context = self._workspace, self._workspace.context
         for (its_schema, name), defined in workspace.mesh.tables.items():
             for site, _, file in defined.in_files() if its_schema == schema else ():
-                if site == context.site or fold(file.name) in present:
+                if site == context.site or fold_case(file.name) in present:
                     continue
                 order = workspace.mesh.versions.compare(defined.version_at(site), workspace.version)
                 is_bound = context.tables.entry(workspace.tx, schema, name).no in context.adopted
@@ -128,8 +128,8 @@ def identifiers_in(table: str, others: Iterable[str]) -> dict[str, str]:
     stems = "|".join(map(re.escape, sorted(TableName(table).model_stems, key=len, reverse=True)))
     found = {}
     for name in sorted(others, key=len, reverse=True):  # the shortest name wins a shared value
-        found[fold(name)] = name
-        if rest := re.search(rf"(?:^|_)(?:{stems})(?:_|(?=[0-9]))(.+)", fold(name)):
+        found[fold_case(name)] = name
+        if rest := re.search(rf"(?:^|_)(?:{stems})(?:_|(?=[0-9]))(.+)", fold_case(name)):
             found.update(dict.fromkeys((rest[1], rest[1].partition("_")[0], rest[1].rpartition("_")[2]), name))
     return found
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.event import is_reserved
 from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
@@ -25,7 +25,7 @@ def missing_tables(workspace: Workspace, schema: str, taken: Collection[str]) ->
     """Return the statements that create the mesh's other tables, or None if only the application can create them."""
     context = workspace.context
     statements = []
-    names = set(map(fold, taken))
+    names = set(map(fold_case, taken))
     for (its_schema, name), table in workspace.mesh.tables.items():
         entry = context.tables.entry(workspace.tx, its_schema, name)
         if its_schema != schema or not entry.registered or entry.no in context.adopted:
@@ -36,8 +36,8 @@ def missing_tables(workspace: Workspace, schema: str, taken: Collection[str]) ->
             return None
         if sources:
             _, definition, file = max(sources, key=lambda source: source[1].issued)
-            if fold(file.name) not in names and not is_reserved(schema, file.name):
-                names.add(fold(file.name))
+            if fold_case(file.name) not in names and not is_reserved(schema, file.name):
+                names.add(fold_case(file.name))
                 statements.append(_create_table(definition, file))
     return statements
 

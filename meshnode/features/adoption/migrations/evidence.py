@@ -7,22 +7,25 @@ rows got in a new column. A *sweep* is a change to a whole column, such as `SET 
 from __future__ import annotations
 
 import math
+import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.file.tables import same_value
+from meshnode.features.adoption.file.tables import AppTable, same_value
 from meshnode.features.adoption.migrations.versions import AppVersion
-from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.sync import base_rows, bindings, limits
 from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.store.tables import file_rows
+from meshnode.store.tables.definition import quote
 
 _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
+_BLANK: Final = ("", 0, b"")
 
 
 class _ColumnChange:
@@ -69,7 +72,7 @@ def record_rewrites(
             has_edits |= bool(base.unsigned.written)
             # These changed together with this migration. The postponed ones did with an earlier one.
             for name in set(base.unsigned.unproven).difference(base.unsigned.postponed):
-                changes[name].add(base.values.get(name), base.own.get(name))
+                changes[name].add(base.values.get(name), base.mesh_row.get(name))
         elif not base.hidden:
             inserted += 1
 
@@ -96,6 +99,28 @@ def _factor(old: Any, new: Any) -> float:
     return new / old if are_numbers and old and new else math.nan
 
 
+def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:
+    """Return the value that a migration put in every row of a new column, or None if there is none.
+
+    Unless the column `is_fresh`, users may have typed into some rows since. `known` has its fillers on other devices.
+    """
+    column = quote(name)
+    for value in known:
+        if db.execute(f"SELECT 1 FROM {table.quoted} WHERE {column} = ? LIMIT 1", (value,)).fetchall():  # noqa: S608
+            return value
+    counted = f"SELECT {column}, count(*) FROM {table.quoted} GROUP BY {column} COLLATE BINARY"  # noqa: S608
+    found = db.execute(f"{counted} ORDER BY 2 DESC LIMIT 2").fetchall()
+    if not found:
+        return None
+    value, count = found[0]
+    runner_up = found[1][1] if len(found) > 1 else 0  # how many rows have the next commonest value
+    required = table.columns[name].not_null and table.columns[name].default is None
+    # The commonest value counts if it repeats. One row is enough if the migration had to supply a value.
+    if count > max(runner_up, 1) or (is_fresh and required and not runner_up and not known):
+        return value if limits.fits_definition(value) else None
+    return next((each for each, rows in found if each in _BLANK and rows == count), None)  # in a tie, a blank one
+
+
 def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> None:
     """Remember when the new columns were filled, and whether every row has the filler.
 
@@ -106,7 +131,7 @@ def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> No
     # Both are counted separately for edited and unedited rows.
     rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
     for base in _shown_rows(workspace, table) if fillers else ():
-        change, view = base.unsigned or Unsigned(Action.UPDATE), base.view
+        change, view = base.unsigned or Unsigned(Action.UPDATE), base.file_row
         if change.action is Action.UPDATE:
             is_edited = not {*change.written, *change.unproven}.issubset(binding.added)
             rows[is_edited] += 1

@@ -17,11 +17,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.features.adoption.file import app_file, ledgers, schema
-from meshnode.features.adoption.migrations import announce, columns, evidence, renames
+from meshnode.features.adoption.migrations import announce, evidence, renames
 from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.adoption.profiles.changes import declare_merge_rules
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings
+from meshnode.features.adoption.sync import base_rows, bindings, limits
 from meshnode.features.adoption.sync.base_rows import Action
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -133,7 +133,7 @@ class Migration:
         """Store the former name of each of a table's new columns, or else the value that it was filled with."""
         session, binding = self._session, self._session.bindings[table.no]
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))
-        sample = [base.view for _, base in page if not base.hidden]
+        sample = [base.file_row for _, base in page if not base.hidden]
         stated = bindings.stated_columns(session.options, table.app.name)
         renamed = renames.find_columns(self._db, table, binding, sample, stated)
         known = session.run(lambda each: {name: each.provenance(table).fillers(name) for name in binding.added})
@@ -148,9 +148,9 @@ class Migration:
 
     def _filler(self, table: BoundTable, name: str, known: list[Any]) -> Any:
         """Return a new column's filler, or else its default, which tells the members that rows may predate it."""
-        found = columns.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
+        found = evidence.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
         default = table.checks.defaults.get(name)
-        return default if found is None and columns.is_small(default) else found
+        return default if found is None and limits.fits_definition(default) else found
 
 
 def _date_early(workspace: Workspace, table: BoundTable) -> None:

@@ -31,7 +31,7 @@ from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption import file_conflicts, questions
 from meshnode.features.adoption.file import app_file, peer_sql
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.migrations.created_tables import is_same_file
 from meshnode.features.adoption.migrations.versions import Order, version_of
 from meshnode.features.adoption.reading import PAGE_ROWS
@@ -78,7 +78,7 @@ class RuntimeTables:
     @property
     def gone(self) -> set[str]:
         """The folded names of the tables that were dropped, so that no row need wait for them."""
-        return {fold(name) for name, others in self._of_members.items() if not others.existing}
+        return {fold_case(name) for name, others in self._of_members.items() if not others.existing}
 
     @property
     def needs_new_position(self) -> bool:
@@ -142,7 +142,7 @@ class RuntimeTables:
         is_new_file = state.table_names is None
         for name in [name for name, own in known.items() if own.objects and name not in self._objects]:
             is_covered = peer_sql.matches(session.options.profile.create, name)
-            no_longer_tracked = fold(name) in session.present or not is_covered
+            no_longer_tracked = fold_case(name) in session.present or not is_covered
             was_renamed = name not in bound
             may_be_backup = known[name].since == state.position.count  # no checkout since the table was created
             if is_new_file or no_longer_tracked:
@@ -236,13 +236,13 @@ class RuntimeTables:
         """Return a member's table with only the objects that this file has never had, or None if there are none."""
         session = self._session
         own = session.state.runtime_tables.get(name, RuntimeTable())
-        is_present = fold(name) in session.present
+        is_present = fold_case(name) in session.present
         for each in self._of_members[name].sources:
             # An existing table gets the new indexes of its copies. Only a file that syncs all tables gets new ones.
             applies = not set(own.origins).isdisjoint(each.origins) if is_present else session.options.whole
             if applies:
                 unseen = (item for item in each.objects if item.name not in own.objects)
-                if lacking := tuple(item for item in unseen if fold(item.name) not in session.present):
+                if lacking := tuple(item for item in unseen if fold_case(item.name) not in session.present):
                     return replace(each, objects=lacking)
         return None
 

@@ -16,7 +16,7 @@ from meshnode.engine.delivery.policy import set_class
 from meshnode.features.adoption.file import ledgers, schema, setup
 from meshnode.features.adoption.file.missing_parents import missing_parents
 from meshnode.features.adoption.file.setup import Catalog
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.renames import SAMPLE_ROWS, has_rows_of
@@ -109,7 +109,7 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
         options,
         tables=[*options.tables, *added],
         flags=options.flags.with_tables(added, ids=Ids.OWN),
-        created=[*options.created, *(name for name in added if fold(name) not in present)],
+        created=[*options.created, *(name for name in added if fold_case(name) not in present)],
     )
 
 
@@ -147,7 +147,7 @@ def _find_renames(
 
     def is_copy(table: AppTable, table_no: int) -> bool:
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table_no, b"", SAMPLE_ROWS))
-        return has_rows_of(db, table, [base.view for _, base in page if not base.hidden])
+        return has_rows_of(db, table, [base.file_row for _, base in page if not base.hidden])
 
     def is_traced(table: AppTable, old: str, replicated: str) -> bool:
         """Return whether a table is back under its replicated name, or has taken the old one's triggers along."""

@@ -111,7 +111,7 @@ class _TableDraft:
     def __init__(
         self, db: sqlite3.Connection, name: str, table: AppTable | None, suspects: Sequence[Suspect], logs: set[str]
     ) -> None:
-        self._is_log = sql_text.fold(name) in logs
+        self._is_log = sql_text.fold_case(name) in logs
         self.name, self._db, self._table = name, db, table
         found = db.execute("SELECT name, pk FROM pragma_table_info(?, 'main')", (name,)).fetchall()
         self.columns = [column for column, _ in found if isinstance(column, str)]

@@ -13,7 +13,7 @@ from difflib import get_close_matches
 
 from meshnode.engine.schema import merge_rules
 from meshnode.features.adoption.file import app_file, schema
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, suggestion
 from meshnode.model.formatting import quoted
@@ -74,7 +74,7 @@ def _misspellings(profile: Profile, columns: Mapping[str, list[str]]) -> Iterato
         path = ("tables", pattern)
         known = [column for name in columns if match(pattern, name) is not None for column in columns[name]]
         if not known:
-            for name in (each for each in columns if fold(each) == fold(pattern)):
+            for name in (each for each in columns if fold_case(each) == fold_case(pattern)):
                 yield ProfileError(path, f"write the table's name as the database does: {quoted(name)}")
             continue
         for place, column in _named_columns(section):

@@ -161,7 +161,7 @@ class _Region:
         """
         for row, (old, new) in rows.items():
             if old and new and old.mapped:
-                yield row, replace(new, claims=self._workspace.tables[row[0]].checks.claims(new.own))
+                yield row, replace(new, claims=self._workspace.tables[row[0]].checks.claims(new.mesh_row))
 
     def _rivals(self, rows: Iterable[tuple[RowId, BaseRow]]) -> list[RowId]:
         """Return the rows that have, want or had one of these rows' unique values. Each value is looked up once."""
@@ -223,7 +223,9 @@ class _Region:
     def _load_parents(self, rows: Iterable[tuple[RowId, BaseRow]]) -> dict[RowId, BaseRow]:
         """Load the stored rows that these refer to, and their stand-ins. Return those that are new."""
         workspace = self._workspace
-        claims = {each for row, base in rows for each in workspace.parent_claims(workspace.tables[row[0]], base.own)}
+        claims = {
+            each for row, base in rows for each in workspace.parent_claims(workspace.tables[row[0]], base.mesh_row)
+        }
         parents = self._linked(claims - self._parents_known, Role.ALIAS, Role.RIVAL)
         self._parents_known |= claims
         found: dict[RowId, BaseRow] = {}
@@ -239,7 +241,7 @@ class _Region:
 
     def _as_parent(self, row: RowId, base: BaseRow) -> BaseRow:
         """Keep only the columns that a reference can name, because the others may be large."""
-        table, own = self._workspace.tables[row[0]], base.own
+        table, own = self._workspace.tables[row[0]], base.mesh_row
         return replace(base, values={name: own.get(name) for name in (*table.key_names, *table.app.claimed)}, kept={})
 
     def _never_had_parents(self, rows: Mapping[RowId, BaseRow]) -> Iterator[tuple[RowId, str]]:
@@ -251,8 +253,8 @@ class _Region:
         for row, base in rows.items():
             for reference in workspace.tables[row[0]].app.references:
                 is_undeclared = not reference.on_delete
-                if is_undeclared and references.decode(reference, base.own) is None:  # its author left no mark
-                    key = parent_key(workspace, reference, base.own)
+                if is_undeclared and references.decode(reference, base.mesh_row) is None:  # its author left no mark
+                    key = parent_key(workspace, reference, base.mesh_row)
                     if key is None or row_states.get(self._tx, workspace.parent_table(reference).no, key) is None:
                         yield row, reference.cell
 

@@ -88,14 +88,14 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     local: Values = {}  # what the file had in its local columns when the row was hidden
 
     @property
-    def own(self) -> Values:
+    def mesh_row(self) -> Values:
         """The row as the mesh should have it."""
         return {**self.values, **self.kept} if self.kept else self.values
 
     @property
-    def view(self) -> Values:
+    def file_row(self) -> Values:
         """The row as the file has it, or would if it were shown."""
-        return {**self.own, **self.mapped} if self.mapped else self.own
+        return {**self.mesh_row, **self.mapped} if self.mapped else self.mesh_row
 
 
 class Link(NamedTuple):

@@ -32,7 +32,7 @@ from meshnode.errors import RegistrationError
 from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.setup import Traces
-from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.sql_text import fold_case
 from meshnode.features.adoption.file.tables import AppTable, Reference
 from meshnode.model.collations import Collation
 from meshnode.model.profiles import Ids, TableProfile
@@ -297,7 +297,7 @@ def bind(
         if has_base and table.name in unwatched:
             sample = "the capture triggers were missing or could be skipped; scanning the table for missed writes"
             context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
-        binding, trace = _new_binding(table, earlier), traces.get(fold(table.name), {})
+        binding, trace = _new_binding(table, earlier), traces.get(fold_case(table.name), {})
         if has_base and earlier is not None:
             binding = _with_differences(binding, earlier, trace, unwatched=table.name in unwatched)
         else:
@@ -435,8 +435,8 @@ def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable, st
     key.update({table.token: "INTEGER"} if table.token else {})
     columns = {name: store_type(column) for name, column in table.app.columns.items()}
     columns.update(dict.fromkeys(table.app.internal_cells, "BLOB"))
-    taken = set(map(fold, (*key, *columns)))  # a file that joined after a rename never had the former name
-    columns.update({old: columns[new] for old, new in stated.items() if new in columns and fold(old) not in taken})
+    taken = set(map(fold_case, (*key, *columns)))  # a file that joined after a rename never had the former name
+    columns.update({old: columns[new] for old, new in stated.items() if new in columns and fold_case(old) not in taken})
     before = context.destination(tx, entry)
     if not create_store_table(tx, entry.text, key, columns) and entry.registered:
         return
@@ -465,9 +465,11 @@ def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mappi
     if same_key and has_columns:
         return False
     # SQLite cannot alter a key or a type, so the table is rebuilt. Rows under another key cannot be kept.
-    wanted = {fold(column) for column in (*key, *columns)}
+    wanted = {fold_case(column) for column in (*key, *columns)}
     # An old column is lost only if its name differs from a new one just in case, which SQLite does not allow.
-    kept = {column: declared for column, declared in before.items() if column in columns or fold(column) not in wanted}
+    kept = {
+        column: declared for column, declared in before.items() if column in columns or fold_case(column) not in wanted
+    }
     definitions = ", ".join(f"{quote(column)} {declared}" for column, declared in {**key, **kept, **columns}.items())
     created = "meshnode_new" if found else quote(name)  # a rename parses the whole schema again
     tx.execute(f"CREATE TABLE {created} ({definitions}, PRIMARY KEY ({', '.join(map(quote, key))})) WITHOUT ROWID")

@@ -76,7 +76,7 @@ class Capture:
             claims = table.checks.claims(row.values) if row.values and table.app.indexes else []
             for claim in filter(None, (index.claim_in(claims) for index in table.app.indexes)):
                 for _, holder in base_rows.rows_with(self._tx, table.no, claim, Role.HOLDER):
-                    key = table.app.key_of(holder.view)
+                    key = table.app.key_of(holder.file_row)
                     if key != row.key:
                         displaced.append(FileRow(key, None, Note(note.written_ms)))
         return displaced
@@ -101,8 +101,8 @@ class Capture:
             if found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
                 former_rows.append(found)
                 _, base = found
-                if row.values and differing(row.values, base.view, table.app.columns):
-                    changed.append((row.key, base.view, row.values))
+                if row.values and differing(row.values, base.file_row, table.app.columns):
+                    changed.append((row.key, base.file_row, row.values))
         reused = {row.key for row in deleted if row.key in moved}  # an UPDATE of the key leaves no doubt
         if changed:
             likeness = Likeness(self._tx, table, former_rows)
@@ -119,7 +119,7 @@ class Capture:
             self._record_write_span(row, note)
             if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, base):
                 base = self._as_unseen(stored_key, base)
-            same_key = table.app.key_of(base.view) == tuple(key)  # not so if NOCASE equates two keys
+            same_key = table.app.key_of(base.file_row) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)
             # Another row under a reused id needs a new birth token, so it is a delete and an insert.
@@ -143,7 +143,7 @@ class Capture:
         theirs = {name for name in self._table.app.columns if name in ranks and ranks[name][SITE_OF_RANK] != site}
         # A value that is missing from the base counts as one that the file has never shown.
         values = {name: value for name, value in base.values.items() if name not in theirs}
-        return replace(base, values=values, kept={**{name: base.own.get(name) for name in theirs}, **base.kept})
+        return replace(base, values=values, kept={**{name: base.mesh_row.get(name) for name in theirs}, **base.kept})
 
     def _insert(self, values: Values, note: Note) -> None:
         """Give a new row a replicated key and a base, and queue it for signing."""
@@ -165,7 +165,7 @@ class Capture:
     def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
         """Record in a row's base that the file now has `values`, and queue the row if there is something to sign."""
         table, binding = self._table, self._binding
-        changed = differing(values, before.view, table.app.columns)
+        changed = differing(values, before.file_row, table.app.columns)
         after = replace(
             before,
             kept={**before.kept, **{name: values[name] for name in changed}},
@@ -174,7 +174,7 @@ class Capture:
         )
         # A checkout may have redirected a foreign key, so index the parents in the file and those in the mesh.
         parent_claims = self._workspace.parent_claims
-        after.parents = sorted({*parent_claims(table, values), *parent_claims(table, after.own)})
+        after.parents = sorted({*parent_claims(table, values), *parent_claims(table, after.mesh_row)})
         written, unproven = self._classify(values, before, changed)
         if binding.shared:  # columns that have just stopped being local count as written, if they were ever set
             unset = self._never_set(key, values)
@@ -240,7 +240,7 @@ class Capture:
             for name in added
             if name in self._binding.once_dropped  # the store has the values of an earlier column with this name
             or self._binding.dropped  # even a default may be computed from a dropped column
-            or (name in renamed and renamed[name] in before.own)  # its value is still under the former name
+            or (name in renamed and renamed[name] in before.mesh_row)  # its value is still under the former name
             or (values[name] is None and name in defaults)  # they would show the default
             or (name in changed and not same_value(values[name], implied.get(name)))
         ]

@@ -189,7 +189,7 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
         return Detail(file_conflicts.VALUE, theirs, Version.local(site, 0, base.values[name]), name, _OUTDATED)
     if base.hidden in (Hidden.NO, Hidden.INVALID):  # the store's version is invalid; the file may show an earlier one
         invalid = Version(stored.latest, without_internal(stored.values))
-        shown = Version.local(site, 0, None if base.hidden else without_internal(base.view))
+        shown = Version.local(site, 0, None if base.hidden else without_internal(base.file_row))
         text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
         return Detail(Hidden.INVALID, invalid, shown, text=text)
     return Detail(
@@ -224,7 +224,7 @@ def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRo
     cause, values = stored, None
     if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):
         cause, values = rival, without_internal(rival.values)
-    elif missing and (key := parent_key(workspace, missing[0], base.own)):
+    elif missing and (key := parent_key(workspace, missing[0], base.mesh_row)):
         cause = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
         return Version(unique_choices.claim_rank(workspace, (table.no, base.rival), cause), values)

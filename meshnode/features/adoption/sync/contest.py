@@ -57,7 +57,9 @@ def dropped_columns(table: BoundTable, base: BaseRow) -> list[str]:
 
 def is_derived(binding: Binding, base: BaseRow, name: str) -> bool:
     """Return whether a migration may have computed a cell from the row's other columns."""
-    is_filler = same_value(base.own.get(name), binding.fillers.get(name, ...))  # `...` equals no value, not even null
+    is_filler = same_value(
+        base.mesh_row.get(name), binding.fillers.get(name, ...)
+    )  # `...` equals no value, not even null
     return name not in base.values and name not in binding.renamed and not is_filler
 
 
@@ -353,7 +355,7 @@ class Contest:
         for each in self._open_conflicts(name):
             loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
             if each.certain and not each.derived and not self._provenance.is_generated(name, loser.rank, loser.value):
-                versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.own.get(name))
+                versions = Version(loser.rank, loser.value), Version(winner.rank, self._base.mesh_row.get(name))
                 self._losers.doubts.append(Doubt(self._row, name, *versions, {name: loser.value}, replaces=each.id))
 
     def _open_conflicts(self, name: str) -> list[Conflict]:

@@ -29,7 +29,7 @@ def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -
     if differs_from_store or was_in_clash:
         return False
     for reference, parent in parents.items():
-        if parent is None and None not in reference.wanted(base.values):
+        if parent is None and None not in reference.parent_values(base.values):
             return False  # the foreign key is dangling
         if parent is not None and (parent.mapped or parent.disturbed):
             return False

@@ -47,8 +47,8 @@ def _record_new_cycles(
         old = before[table_no, key]
         if table_no != table.no or old is None or new is None or old.hidden or new.hidden:
             continue
-        if differing(old.view, new.view, reference.columns):
-            moved[key] = old.own
+        if differing(old.file_row, new.file_row, reference.columns):
+            moved[key] = old.mesh_row
     cycles = _cycles(_Parents(workspace, table, reference, {}), sorted(moved))
     if not cycles:
         return
@@ -81,7 +81,11 @@ class _Parents:
     def of(self, key: bytes) -> bytes | None:
         """Return the key of a row's parent, or None if the row is hidden or has none."""
         base = self._earlier[key] if key in self._earlier else base_rows.get(self._tx, (self._table_no, key))
-        claim = None if base is None or base.hidden else self._reference.target.claim(self._reference.wanted(base.view))
+        claim = (
+            None
+            if base is None or base.hidden
+            else self._reference.target.claim(self._reference.parent_values(base.file_row))
+        )
         if claim is None:
             return None
         # Find the row with the referenced value: among the earlier rows, or else among the stored ones they leave.

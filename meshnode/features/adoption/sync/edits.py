@@ -59,8 +59,10 @@ class FileEdits:
             table = self._workspace.tables[row[0]].app
             if old and new:
                 takes_value = any((row[0], claim) in in_use for claim in new.claims if claim not in old.claims)
-                is_remapped = row not in rekeyed_by_app and bool(differing(old.view, new.view, table.key_names))
-                edits.append(Edit(row, table, old.view, new.view, takes_value or is_remapped, is_remapped=is_remapped))
+                is_remapped = row not in rekeyed_by_app and bool(differing(old.file_row, new.file_row, table.key_names))
+                edits.append(
+                    Edit(row, table, old.file_row, new.file_row, takes_value or is_remapped, is_remapped=is_remapped)
+                )
             elif old:
                 edits.append(self._removal(row, old))
             elif new:
@@ -92,7 +94,7 @@ class FileEdits:
         parked = self._with_parking_id(row, new) if identity in self._displaced else None
         saved = self._local_values.get(identity, {})
         local = {name: saved[name] for name in table.local if name in saved}
-        return Edit(row, table, None, new.view, predecessor=parked, is_remapped=True, local=local)
+        return Edit(row, table, None, new.file_row, predecessor=parked, is_remapped=True, local=local)
 
     def _reattach_children(self, row: RowId, old: BaseRow | None) -> Edit | None:
         """Return the edit that moves a displaced row's parked children to the row that it has been merged with.
@@ -124,15 +126,15 @@ class FileEdits:
         old, new = self._shown[row]
         if old is None or new is None:
             return old is not new
-        return bool(differing(old.view, new.view, self._workspace.tables[row[0]].app.names))
+        return bool(differing(old.file_row, new.file_row, self._workspace.tables[row[0]].app.names))
 
     def _removal(self, row: RowId, old: BaseRow) -> Edit:
         """Return the edit that takes a row out of the file, with what that means for the rows that refer to it."""
-        edit = Edit(row, self._workspace.tables[row[0]].app, old.view, None)
+        edit = Edit(row, self._workspace.tables[row[0]].app, old.file_row, None)
         fate = self._fates.get(row)
         if isinstance(fate, bytes):  # its key has changed
             key: Any = cbor.load_untrusted(fate)  # validated when it was stored
-            return edit._replace(successor=self._parent_for_children((row[0], fate)) or {**old.view, **key})
+            return edit._replace(successor=self._parent_for_children((row[0], fate)) or {**old.file_row, **key})
         if fate is not None:
             return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is Fate.UNKNOWN)
         base = self._after[row]  # the row still exists, and is only hidden
@@ -155,7 +157,7 @@ class FileEdits:
     def _with_parking_id(self, row: RowId, base: BaseRow) -> Values:
         """Return a row with the unused negative id under which its local children are parked."""
         column, token = self._workspace.tables[row[0]].key_names
-        return {**base.view, column: -_UNUSED_IDS - base.values[token] % _UNUSED_IDS}
+        return {**base.file_row, column: -_UNUSED_IDS - base.values[token] % _UNUSED_IDS}
 
     def _parent_for_children(self, row: RowId) -> Values | None:
         """Return what a row's local children should refer to: itself, the row shown instead, or an unused id."""
@@ -164,7 +166,7 @@ class FileEdits:
             return self._with_parking_id(row, base)
         if base is not None and base.hidden is Hidden.DUPLICATE and base.rival is not None:
             base = base_rows.get(self._workspace.tx, (row[0], base.rival))
-        return None if base is None else base.view
+        return None if base is None else base.file_row
 
 
 def keep_local_values(values: Mapping[RowId, Values], workspace: Workspace) -> None:

@@ -51,7 +51,7 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
         key
         for key, (_, winner) in winners.items()
         if _is_sequential(workspace, table, winner.values[column])
-        if not likeness.shared(winner.view, hidden[key].view)  # otherwise both may stand for the same thing
+        if not likeness.shared(winner.file_row, hidden[key].file_row)  # otherwise both may stand for the same thing
         if not _shares_id_with_other_table(workspace, table, hidden[key])
     ]
 

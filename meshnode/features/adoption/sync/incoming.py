@@ -69,8 +69,8 @@ class Incoming:
         is_shown = base is not None and not base.hidden
         new = self._adapt_to_file(table, old, stored, is_shown=is_shown)
         # A version that the file already has is valid, whatever the checks here say.
-        is_in_file = is_shown and not differing(new.own, old.own, table.app.columns)
-        problem = self._rejected.get(row) or ("" if is_in_file else table.checks.problem(new.own))
+        is_in_file = is_shown and not differing(new.mesh_row, old.mesh_row, table.app.columns)
+        problem = self._rejected.get(row) or ("" if is_in_file else table.checks.problem(new.mesh_row))
         if not problem:
             return new
         if base is None or (base.hidden and not self._is_valid(row, base)):  # there is no valid version to keep
@@ -88,7 +88,7 @@ class Incoming:
         file_only = _still_kept(old, values)
         for name, default in workspace.implied_defaults(table).items():
             # Releases from before tokens left nulls out of their events, so a null that the file shows may be real.
-            if name not in values and not (is_shown and name not in old.own and not table.token):
+            if name not in values and not (is_shown and name not in old.mesh_row and not table.token):
                 file_only.setdefault(name, default)
         file_only.update(self._fillers(table, {**values, **file_only}))
         order = store_rows.claim_order(table, stored)
@@ -99,7 +99,7 @@ class Incoming:
     def _is_valid(self, row: RowId, base: BaseRow) -> bool:
         """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
         checks = self._workspace.tables[row[0]].checks
-        return not (base.hidden in UNFIT or row in self._rejected or checks.problem(base.own))
+        return not (base.hidden in UNFIT or row in self._rejected or checks.problem(base.mesh_row))
 
     def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
         """Return the columns in which the file keeps its migrated value, because the store's is not migrated yet.

@@ -54,7 +54,7 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
             continue
         is_insert = new.unsigned is not None and new.unsigned.action in (Action.INSERT, Action.RECREATE)
         # If another row had the new key, a DELETE and an unrelated UPDATE look the same. A move brings its values.
-        if (change.was_taken or not is_insert) and differing(old.view, new.view, table.app.columns):
+        if (change.was_taken or not is_insert) and differing(old.file_row, new.file_row, table.app.columns):
             continue
         base_rows.replace(tx, (table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
         sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
@@ -119,7 +119,7 @@ def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank
     return found if isinstance(found, bytes) and key_of(found)[table.token] == key_of(key)[table.token] else None
 
 
-def heir(workspace: Workspace, table: BoundTable, stored: StoreRow | None) -> StoreRow | None:
+def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | None) -> StoreRow | None:
     """Return the row under its new key if `stored` was deleted only in order to renumber it, or else None."""
     if stored is None or stored.whole or stored.state.tombstone is None:
         return None

@@ -34,7 +34,7 @@ class Likeness:
     def __init__(self, tx: Tx, table: BoundTable, rows: Iterable[tuple[bytes, BaseRow]]) -> None:
         self._table = table
         sample = base_rows.page(tx, table.no, b"", _SAMPLE_ROWS)
-        views = [base.view for base in dict([*sample, *rows]).values() if not base.hidden]
+        views = [base.file_row for base in dict([*sample, *rows]).values() if not base.hidden]
         self._sample = views[:_SAMPLE_ROWS]
         self._counts = Counter((name, view.get(name)) for view in views for name in table.app.columns)
 

@@ -18,6 +18,7 @@ UNSYNCABLE: Final = "unsyncable"
 """The notice kind for a row or value that no event can carry."""
 
 KEY_RULE: Final = "a key must be an integer, text or a blob of at most 512 KiB"
+_PUBLISHED_LENGTH: Final = 256
 _ROOM: Final = EVENT_BYTES - 4 * KIB  # for the key and the values
 _COLUMN_COST: Final = NAME_BYTES + 8  # the longest name, and the headers
 _REFERENCE_COST: Final = 512  # a column name and the longest reference
@@ -39,6 +40,11 @@ def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
     if not fits_reference(column) and _is_reference(value, _size(column) + size + key_bytes):
         return NAME_RULE
     return ""
+
+
+def fits_definition(value: Any) -> bool:
+    """Return whether a column's default or initial value is small enough to publish in its table's definition."""
+    return not value_problem(value) and (not isinstance(value, str | bytes) or len(value) <= _PUBLISHED_LENGTH)
 
 
 def are_ordinary(values: Collection[Any], key_bytes: int) -> bool:

@@ -154,12 +154,12 @@ class Matcher:
         edited = [
             name
             for name in self._ambiguous[key].columns
-            if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.view.get(name))
+            if written_ms(stored.newest([name])) <= cutoff_ms and not _has_had(events, name, base.file_row.get(name))
         ]
         # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
         seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
         values = {**base.values, **{name: stored.values.get(name) for name in seen}}
-        kept = {**base.kept, **{name: base.own.get(name) for name in edited}}
+        kept = {**base.kept, **{name: base.mesh_row.get(name) for name in edited}}
         unsigned = Unsigned(
             Action.FOUND,
             written=edited,
@@ -210,7 +210,9 @@ class Matcher:
             key = matched or mesh_key(workspace, table, values)
         row = (table.no, table.encode_key(key))
         stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row[1])
-        if stored and (heir := key_changes.heir(workspace, table, stored)):  # the mesh has renumbered the row since
+        if stored and (
+            heir := key_changes.load_renumbered(workspace, table, stored)
+        ):  # the mesh has renumbered the row since
             key = {name: heir.values[name] for name in table.key_names}
             row, stored = (table.no, table.encode_key(key)), heir
         base = new_base(workspace, table, key, values, Unsigned(Action.FOUND, unproven=list(table.app.columns)))

@@ -67,7 +67,7 @@ class _Side:
 
     def history(self, name: str) -> list[Any]:
         """Return the logged values of a cell, starting with the one that it was inserted with."""
-        first, *later = self._writes or [self.base.own]
+        first, *later = self._writes or [self.base.mesh_row]
         initial = [self._initial[name]] if name in self._initial else []  # an early edit is signed with the insert
         return [*initial, first.get(name, self._defaults.get(name)), *(each[name] for each in later if name in each)]
 
@@ -77,12 +77,12 @@ class _Side:
     def has_had_version(self, other: _Side, group: list[str]) -> bool:
         """Return whether some columns have had the other row's values, all at once."""
         if len(group) == 1:
-            return self.has_had(group[0], other.base.own.get(group[0]))
-        if is_initial(self._table, other.base.own, group[0]):  # every row starts with the defaults
+            return self.has_had(group[0], other.base.mesh_row.get(group[0]))
+        if is_initial(self._table, other.base.mesh_row, group[0]):  # every row starts with the defaults
             return True
-        first, *later = self._writes or [self.base.own]
+        first, *later = self._writes or [self.base.mesh_row]
         versions = accumulate(later, or_, initial={**self._defaults, **first})
-        return any(not differing(each, other.base.own, group) for each in versions)
+        return any(not differing(each, other.base.mesh_row, group) for each in versions)
 
 
 def shared_cells(table: AppTable, duplicate: BaseRow, written: Values) -> Values:
@@ -102,7 +102,7 @@ def find(workspace: Workspace, row: RowId, base: BaseRow) -> RowMerge | None:
         return None
     rival = base_rows.get(workspace.tx, (table.no, base.rival))
     has_sums = MergeRule.SUM in workspace.merge_rules(table).values()  # equal sums must still be added up
-    if rival is None or not (has_sums or differing(base.view, rival.view, table.app.columns)):
+    if rival is None or not (has_sums or differing(base.file_row, rival.file_row, table.app.columns)):
         return None
     stored = store_rows.load_all(workspace.tx, table, [row[1], base.rival])
     if len(stored) < 2 or not all(each.whole for each in stored.values()):
@@ -129,7 +129,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
     hidden = _Side(workspace, row, base, stored[row[1]])
     shown = _Side(workspace, (table.no, base.rival), rival, stored[base.rival])
     # Without a `merge` rule nothing is carried over, so later increments count once too.
-    counted_once = {name: hidden.history(name)[0] if base.merged else base.own.get(name) for name in sums}
+    counted_once = {name: hidden.history(name)[0] if base.merged else base.mesh_row.get(name) for name in sums}
     defaults = {**table.checks.defaults, **table.profile.defaults}
     names = [
         name
@@ -138,7 +138,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
     ]
     view = FileView(workspace, shown.row, shown.stored, {}, [])
     for name in names:
-        ours, theirs = (Version(each.stored.newest([name]), each.base.own.get(name)) for each in (hidden, shown))
+        ours, theirs = (Version(each.stored.newest([name]), each.base.mesh_row.get(name)) for each in (hidden, shown))
         view.add_conflict(name, ours, theirs, names)
     return view.changes()
 
@@ -188,23 +188,23 @@ class RowMerge:
         cells = {name: each for name, each in results.items() if each is not CONFLICT}
         # The later write wins a conflict, except in a unique column, where a third row may have the value.
         winners = (name for name in clashes if self._hidden_is_later(name) and name not in table.app.claimed)
-        cells.update({name: hidden.base.own.get(name) for name in winners})
+        cells.update({name: hidden.base.mesh_row.get(name) for name in winners})
         # The combined row would be invalid, so keep only conflicts.
-        if table.checks.problem({**shown.base.view, **cells}):
+        if table.checks.problem({**shown.base.file_row, **cells}):
             cells, clashes = {}, names
-        writes = self._write({name: cells[name] for name in differing(cells, shown.base.own, cells)})
+        writes = self._write({name: cells[name] for name in differing(cells, shown.base.mesh_row, cells)})
         # Signing as if the file had not shown the conflicting values makes every device list the conflicts.
         unseen = {**shown.base.values, **dict.fromkeys(clashes)}
         view = FileView(self._workspace, shown.row, shown.stored, unseen, writes)
         for name in clashes:
-            ours = Version(hidden.stored.newest([name]), hidden.base.view.get(name))
-            view.add_conflict(name, ours, Version(shown.stored.newest([name]), shown.base.view.get(name)), clashes)
+            ours = Version(hidden.stored.newest([name]), hidden.base.file_row.get(name))
+            view.add_conflict(name, ours, Version(shown.stored.newest([name]), shown.base.file_row.get(name)), clashes)
         edited = [name for name in cells if name not in clashes]
         return {shown.row: view.changes(edited), hidden.row: [self._mark_handled(self.own_columns, cells)]}
 
     def choose(self, *, hidden: bool) -> list[LocalChange]:
         """Return the changes for a user's choice: copy the waiting values if `hidden`, and mark them as handled."""
-        cells = {name: self._hidden.base.own.get(name) for name in self._with_groups(self.waiting) if hidden}
+        cells = {name: self._hidden.base.mesh_row.get(name) for name in self._with_groups(self.waiting) if hidden}
         return [*self._write(cells), self._mark_handled(self.waiting, cells)] if self.waiting else []
 
     def delete(self) -> list[LocalChange]:
@@ -227,7 +227,7 @@ class RowMerge:
     def _unhandled(self) -> list[str]:
         """The columns in which the hidden row may add something to the shown one, and which are not handled yet."""
         hidden, columns = self._hidden, self._table.app.columns
-        changed = differing(hidden.base.view, self._shown.base.view, columns)
+        changed = differing(hidden.base.file_row, self._shown.base.file_row, columns)
         names = []
         for name in (each for each in columns if each in hidden.stored.values):
             value = hidden.stored.values[name]
@@ -255,7 +255,7 @@ class RowMerge:
     def _with_groups(self, names: list[str]) -> list[str]:
         """Add the other columns of their groups in which the two rows differ."""
         grouped = [each for name in names for each in self._group(name)]
-        return list(dict.fromkeys([*names, *differing(self._hidden.base.view, self._shown.base.view, grouped)]))
+        return list(dict.fromkeys([*names, *differing(self._hidden.base.file_row, self._shown.base.file_row, grouped)]))
 
     def _author(self, name: str) -> bytes:
         """Return the site whose task it is to carry over a column of the hidden row."""
@@ -291,7 +291,7 @@ class RowMerge:
     def _combined(self, name: str) -> Any:
         """Return the value that the shown row should get in a column, or CONFLICT if the user must choose."""
         hidden, shown = self._hidden, self._shown
-        hidden_value, shown_value = hidden.base.own.get(name), shown.base.own.get(name)
+        hidden_value, shown_value = hidden.base.mesh_row.get(name), shown.base.mesh_row.get(name)
         if len(group := self._group(name)) > 1:  # a group is never merged, but may succeed the shown row's version
             return hidden_value if hidden.has_had_version(shown, group) else CONFLICT
         rule = self._rules.get(name)
@@ -303,8 +303,8 @@ class RowMerge:
 
     def _write(self, cells: Values) -> list[LocalChange]:
         """Return the writes to the shown row, with the cells' groups and the cells that name their parents."""
-        table, own = self._table, self._hidden.base.own
-        cells = {**{each: self._shown.base.own.get(each) for name in cells for each in self._group(name)}, **cells}
+        table, own = self._table, self._hidden.base.mesh_row
+        cells = {**{each: self._shown.base.mesh_row.get(each) for name in cells for each in self._group(name)}, **cells}
         parents = {each.cell: own.get(each.cell) for each in table.app.references if cells.keys() & each.columns}
         parts = limits.payloads({**cells, **parents}, len(self._shown.row[1])) if cells else ()
         return [table.change(self._shown.stored.values, part) for part in parts]

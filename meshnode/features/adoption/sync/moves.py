@@ -177,9 +177,9 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
             token = old[table.token] if table.token is not None and reference.target.is_key else None
             for _, child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
                 base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
-                if base is None or reference.target.claim(reference.wanted(base.own)) != claim:
+                if base is None or reference.target.claim(reference.parent_values(base.mesh_row)) != claim:
                     continue
-                if references.decode(reference, base.own) == token:  # and not another row with the same id
+                if references.decode(reference, base.mesh_row) == token:  # and not another row with the same id
                     yield child, reference
 
 

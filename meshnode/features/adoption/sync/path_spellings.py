@@ -25,7 +25,7 @@ def as_in_base(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRow
         return row
     claims = (table.app.uniques[0].claim(table.app.key_of(key)) for key in _key_spellings(table, row))
     found = (base_rows.holder(workspace.tx, table.no, claim) for claim in claims)
-    return _respell(workspace, table, row, (each[1].view for each in found if each))
+    return _respell(workspace, table, row, (each[1].file_row for each in found if each))
 
 
 def as_in_store(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRow:
@@ -67,7 +67,7 @@ def _respell(workspace: Workspace, table: BoundTable, row: FileRow, versions: It
     spellings = []  # later ones take precedence
     for reference in app.references:
         if path_columns & reference.columns and (parent := workspace.shown_parent(reference, read)):
-            parent_values = map(parent.view.get, reference.parent_columns)
+            parent_values = map(parent.file_row.get, reference.parent_columns)
             spellings.append(dict(zip(reference.columns, parent_values, strict=True)))
     spellings.append(next(versions, {}))
     values = dict(read)

@@ -22,7 +22,7 @@ DANGLING: Final = "dangling"
 
 def encode(reference: Reference, row: Mapping[str, Any], parent: int | str | None) -> bytes | None:
     """Return the cell for a parent's token or for DANGLING. A parent without a token needs none."""
-    wanted = reference.wanted(row)
+    wanted = reference.parent_values(row)
     if parent is None or any(value is None or value_problem(value) for value in wanted):
         return None
     return cbor.encode([*wanted, None if parent == DANGLING else parent])
@@ -34,7 +34,7 @@ def decode(reference: Reference, row: Mapping[str, Any]) -> int | str | None:
     if type(cell) is bytes:
         with suppress(CodecError):
             items = cbor.decode_untrusted(cell)
-            if isinstance(items, list) and items and items[:-1] == reference.wanted(row):
+            if isinstance(items, list) and items and items[:-1] == reference.parent_values(row):
                 token = items[-1]
                 if token is None:
                     return DANGLING

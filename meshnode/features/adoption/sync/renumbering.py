@@ -42,9 +42,13 @@ def plan(
     """Return the new numbers of this device's rows, by key, given some hidden rows and those that cannot move."""
     by_series, numbers = defaultdict(list), dict[bytes, int]()
     for base in hidden.values():
-        if _needs_number(table, rule, base) and type(base.view.get(rule.counter)) is int and rule.claim_in(base.claims):
+        if (
+            _needs_number(table, rule, base)
+            and type(base.file_row.get(rule.counter)) is int
+            and rule.claim_in(base.claims)
+        ):
             # With the counter set to 0, all rows of a series have the same claim.
-            by_series[rule.claim_in(table.checks.claims({**base.view, rule.counter: 0}))].append(base.view)
+            by_series[rule.claim_in(table.checks.claims({**base.file_row, rule.counter: 0}))].append(base.file_row)
     for views in by_series.values():
         series = _Series(workspace, table, rule, views[0], pinned)
         moves = series.walk(sorted({each[rule.counter] for each in views}))
@@ -61,8 +65,8 @@ def next_free_number(workspace: Workspace, table: BoundTable, base: BaseRow) -> 
     if not base.rival:  # no other row is shown in its place
         return {}
     for rule in table.app.renumbers:
-        series = _Series(workspace, table, rule, base.view, ())
-        number = base.view.get(rule.counter)
+        series = _Series(workspace, table, rule, base.file_row, ())
+        number = base.file_row.get(rule.counter)
         if type(number) is int and base_rows.holder(workspace.tx, table.no, rule.claim_in(base.claims)):
             free = filter(series.is_free, range(number + 1, LAST_ID + 1))
             return next(({rule.counter: each} for each in free), {})

@@ -164,14 +164,14 @@ class Repairs:
                 (table.no, key): {rule.counter: number}
                 for key, number in numbers.items()
                 if self._can_repair((table.no, key), None)
-                if not table.checks.problem({**bases[key].view, rule.counter: number})
+                if not table.checks.problem({**bases[key].file_row, rule.counter: number})
             }
             changes = moves.move_if_safe(workspace, wanted)
             if refused := [key for key in numbers if (table.no, key) not in changes]:
                 pinned.update(refused)
                 continue
             for key, number in numbers.items():
-                had = f"{rule.counter} {bases[key].view[rule.counter]}"
+                had = f"{rule.counter} {bases[key].file_row[rule.counter]}"
                 sample = f"another device had used the same numbers, so this one's row with {had} now has {number}"
                 workspace.notice(id_clashes.RENUMBERED, table, sample)
             return changes
@@ -203,7 +203,7 @@ class Repairs:
             # Count only edits: the file showed the mesh's own value, and the new version is valid.
             if old and not (old.hidden or old.mapped or new.hidden in UNFIT):
                 for claim in set(old.claims) - {*new.claims, *new.aliases}:
-                    renamed[row[0], claim] = new.own
+                    renamed[row[0], claim] = new.mesh_row
         return renamed
 
     def _follow_parent(
@@ -213,7 +213,7 @@ class Repairs:
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         if (row, reference.cell) in self._followed:  # following swapped keys would never end
             return {}
-        claim = reference.target.claim(reference.wanted(base.own)) or b""
+        claim = reference.target.claim(reference.parent_values(base.mesh_row)) or b""
         parent = renamed.get((workspace.parent_table(reference).no, claim)) or moved_parent(workspace, reference, base)
         if parent is None or None in map(parent.get, reference.parent_columns):
             return {}
@@ -251,7 +251,7 @@ class Repairs:
             authors = {stored.newest([name])[SITE_OF_RANK] for name in table.app.checked}
             if len(authors) < 2 or (earlier := last_valid_version(workspace, row, base)) is None:
                 return
-            base = BaseRow({**base.own, **earlier})
+            base = BaseRow({**base.mesh_row, **earlier})
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
             changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
@@ -269,7 +269,7 @@ class Repairs:
             return
         for reference in missing:
             table = workspace.parent_table(reference)
-            key = parent_key(workspace, reference, base.own)
+            key = parent_key(workspace, reference, base.mesh_row)
             parent = None if key is None else store_rows.load(workspace.tx, table, key)
             if key is None or parent is None or parent.whole or parent.state.tombstone is None:
                 continue  # it is hidden or has not arrived, rather than deleted
@@ -373,7 +373,7 @@ class Repairs:
 def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> Values | None:
     """Return the row that a reference names, if its key has changed since."""
     table = workspace.parent_table(reference)
-    key = parent_key(workspace, reference, child.own)
+    key = parent_key(workspace, reference, child.mesh_row)
     old = None if key is None else store_rows.load(workspace.tx, table, key)
     if key is None or old is None or old.whole:
         return None
@@ -388,7 +388,7 @@ def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Value
     checks = workspace.tables[row[0]].checks
     for end in range(len(events), 0, -1):
         earlier = whole_rows.undeleted(events[:end])
-        if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.own, **earlier}):
+        if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.mesh_row, **earlier}):
             return earlier
     return None
 
@@ -398,16 +398,16 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
     changed = differing(base.values, stored, table.app.columns)
     # Write all that the CHECKs read, so that two concurrent repairs cannot combine into another invalid row.
     names = [name for name in table.app.columns if name in table.app.checked]
-    if table.checks.problem({**stored, **base.kept, **{name: base.own.get(name) for name in names}}):
+    if table.checks.problem({**stored, **base.kept, **{name: base.mesh_row.get(name) for name in names}}):
         names += [name for name in changed if name not in names]  # something else fails, such as NOT NULL
     # A foreign key is always written with the internal cell that identifies its parent.
     names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
-    return {name: base.own.get(name) for name in names if not limits.value_problem(base.own.get(name))}
+    return {name: base.mesh_row.get(name) for name in names if not limits.value_problem(base.mesh_row.get(name))}
 
 
 def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
     """Return the encoded key of the row that a foreign key refers to, or None if it does not refer to a key."""
-    table, wanted = workspace.parent_table(reference), reference.wanted(child)
+    table, wanted = workspace.parent_table(reference), reference.parent_values(child)
     if not reference.target.is_key or not limits.is_valid_key(wanted):
         return None
     key = dict(zip(reference.parent_columns, wanted, strict=True))
@@ -422,7 +422,7 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
     return table.encode_key(key)
 
 
-def refuse_newer_values(workspace: Workspace, table: BoundTable, ranks: Mapping[str, Rank]) -> None:
+def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str, Rank]) -> None:
     """Raise MissingValuesError if these cells have converted values that this file's migration would convert again."""
     provenance = workspace.provenance(table)
     if any(name in provenance.rewritten and provenance.order(rank).is_ahead for name, rank in ranks.items()):
@@ -444,7 +444,7 @@ def restore_row(
         return []
     events = whole_rows.history(tx, table.no, key)
     logged = {**whole_rows.undeleted(events), **stored.values}
-    refuse_newer_values(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
+    require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.missed_renames(table) | workspace.bindings[table.no].renamed
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}

@@ -36,7 +36,7 @@ def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note)
 def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserted: Values, note: Note) -> bool:
     """Return whether the values show an inserted row to be unrelated to `key`, and if so record the conflict."""
     stored = store_rows.load(workspace.tx, table, table.encode_key(key))
-    stored = key_changes.heir(workspace, table, stored) or stored
+    stored = key_changes.load_renumbered(workspace, table, stored) or stored
     if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
         return False
     likeness = Likeness(workspace.tx, table, [(table.encode_key(stored.values), BaseRow(stored.values))])

@@ -134,7 +134,7 @@ def _sign_row(
         page.finish(row, base)
         return []
     unsigned, target = base.unsigned, row
-    if renumbered := key_changes.heir(workspace, table, stored):
+    if renumbered := key_changes.load_renumbered(workspace, table, stored):
         # The mesh has given the row a key that the file has yet to show. Sign against that, and keep the base's key.
         target, stored = (table.no, table.encode_key(renumbered.values)), renumbered
         outcome = _RowSigner(workspace, target, _with_key(table, base, stored.values), stored, at_ms).decide(unsigned)
@@ -181,7 +181,7 @@ def _sign_row(
 
 def _with_key(table: BoundTable, base: BaseRow, row: Values) -> BaseRow:
     """Return a base with the key of another row of the store. Its key in the file stays as it is."""
-    view, key = base.view, {name: row[name] for name in table.app.key_names}
+    view, key = base.file_row, {name: row[name] for name in table.app.key_names}
     mapped = {name: value for name, value in base.mapped.items() if name not in key}
     mapped.update({name: view[name] for name in differing(view, key, key)})
     return replace(base, values={**base.values, **key}, mapped=mapped)
@@ -260,7 +260,7 @@ class _RowSigner:
     def _write(self, unsigned: Unsigned) -> None:
         """Work out the events and the next base for an insert, an update or a found row."""
         table, base, stored = self._table, self._base, self._stored
-        file_row = base.view
+        file_row = base.file_row
         parents = {each: self._workspace.shown_parent(each, file_row) for each in table.app.references}
         if stored is None and self._try_simple_insert(unsigned, parents):
             return
@@ -318,7 +318,7 @@ class _RowSigner:
 
     def _in_mesh_form(self, parents: _Parents, columns: Collection[str]) -> Values:
         """Return the file's row, with the foreign keys among `columns` changed to their parents' keys in the mesh."""
-        own = dict(self._base.own)
+        own = dict(self._base.mesh_row)
         for reference, parent in parents.items():
             translated = self._workspace.translate(reference, parent)
             own.update({name: value for name, value in translated.items() if name in columns})
@@ -327,7 +327,7 @@ class _RowSigner:
     def _set_next_base(self, unsigned: Unsigned, values: Values, decided: list[str]) -> BaseRow:
         """Set and return the base after signing: the same row of the file, with the `decided` cells now in `values`."""
         table, base, losers = self._table, self._base, self._outcome.losers
-        file_row = base.view
+        file_row = base.file_row
         kept = {name: value for name, value in base.kept.items() if name not in decided}
         mapped = {name: file_row.get(name) for name in differing(file_row, {**values, **kept}, table.app.names)}
         outdated = [*base.outdated, *losers.outdated]
@@ -335,7 +335,7 @@ class _RowSigner:
         if postponed := losers.postponed:  # these columns are signed later
             after.unsigned = Unsigned(Action.UPDATE, unproven=postponed, exact=unsigned.exact, postponed=postponed)
         if any(values.get(rule.cell) for rule in table.app.undeclared):  # a row exempt from a rule has one unique less
-            after.claims = table.checks.claims(after.view)
+            after.claims = table.checks.claims(after.file_row)
         self._outcome.base = after
         return after
 
@@ -353,7 +353,7 @@ class _RowSigner:
         This is a shortcut with the same result as `_create`. Most adopted or inserted rows take it.
         """
         table, base, outcome = self._table, self._base, self._outcome
-        own, defaults = base.own, table.checks.defaults
+        own, defaults = base.mesh_row, table.checks.defaults
         cells = {name: own.get(name) for name in table.app.columns if own.get(name) is not None or name in defaults}
         is_mapped = base.mapped or any(parent and parent.mapped for parent in parents.values())
         has_rules = table.app.undeclared or table.profile.together
@@ -493,7 +493,7 @@ class _RowSigner:
         """Return the `sum` columns to which an insert has given an amount other than zero."""
         rules = self._workspace.merge_rules(self._table) if unsigned.action is Action.INSERT else {}
         sums = (name for name, rule in rules.items() if rule is MergeRule.SUM and name in unsigned.written)
-        return [name for name in sums if self._base.own.get(name)]
+        return [name for name in sums if self._base.mesh_row.get(name)]
 
     def _uncertain_sums(self, unsigned: Unsigned, stored: StoreRow) -> Iterator[str]:
         """Yield the `sum` columns that an insert or a migration has set, and that may also hold a user's increment.
@@ -501,7 +501,7 @@ class _RowSigner:
         If two devices each insert a row with `plays = 1`, that may be one starting value or two plays.
         """
         inserted = self._inserted_sums(unsigned)
-        yield from (name for name in inserted if same_value(stored.values.get(name), self._base.own[name]))
+        yield from (name for name in inserted if same_value(stored.values.get(name), self._base.mesh_row[name]))
         workspace, binding = self._workspace, self._workspace.bindings[self._table.no]
         rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
         for name in (each for each in unsigned.unproven if rules.get(each) is MergeRule.SUM):
@@ -510,7 +510,7 @@ class _RowSigner:
             else:  # a new or renamed column, whose value here happens to equal another device's later edit
                 rank = stored.state.columns.get(name)
                 is_edit = rank is not None and not workspace.provenance(self._table).came_with_migration(rank)
-                is_uncertain = is_edit and same_value(stored.values[name], self._base.own.get(name))
+                is_uncertain = is_edit and same_value(stored.values[name], self._base.mesh_row.get(name))
             if is_uncertain and name not in unsigned.postponed:
                 yield name
 
@@ -560,13 +560,13 @@ class _RowSigner:
         cells: Values = {}
         # A checkout has redirected the foreign key: to null, or from a hidden duplicate to the row shown instead.
         if not base.mapped.keys().isdisjoint(reference.columns):
-            is_nulled = None in reference.wanted(base.view)
+            is_nulled = None in reference.parent_values(base.file_row)
             has_substitute = parent is not None and not parent.mapped
             if is_nulled or has_substitute:  # not the application's choice, so the original parent stays
                 must_repeat = known is None and reference.cell in base.values
                 return {reference.cell: base.values[reference.cell]} if must_repeat else {}
             if parent is None:  # the substitute is gone, so sign the dangling value that the file has
-                cells = {name: base.view[name] for name in reference.columns if name in self._table.app.columns}
+                cells = {name: base.file_row[name] for name in reference.columns if name in self._table.app.columns}
         token = references.DANGLING if parent is None else self._workspace.token_of(reference, parent)
         cell = references.encode(reference, {**row, **cells}, token)
         if cell != (known or {}).get(reference.cell):
@@ -593,7 +593,7 @@ class _RowSigner:
         """Return whether an event can carry a value, and record a notice if not."""
         problem = limits.value_problem(value, column, len(self._row[1]))
         if problem:
-            key = {name: self._base.view[name] for name in self._table.app.key_names}
+            key = {name: self._base.file_row[name] for name in self._table.app.key_names}
             sample = f"column {column!r} of row {str(key)[:100]} is not replicated: {problem}"
             self._workspace.notice(limits.UNSYNCABLE, self._table, sample)
         return not problem

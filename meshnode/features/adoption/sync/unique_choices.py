@@ -111,7 +111,7 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
 
     def fits(unique: Unique, change: Values) -> bool:
         """Return whether the changed row is valid, and no other row has or wants its value in this index."""
-        values = {**base.view, **cells, **change}
+        values = {**base.file_row, **cells, **change}
         claim = unique.claim_in(table.checks.claims(values))
         links = [] if claim is None else base_rows.linked(workspace.tx, table.no, claim, Role.HOLDER, Role.RIVAL)
         return all(each.row == row for each in links) and not table.checks.problem(values)
@@ -119,8 +119,8 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
     for unique in table.app.uniques:
         if not fits(unique, {}):
             names = [name for name in reversed(_columns(table, unique)) if name not in fixed]
-            names.sort(key=lambda name: not isinstance(base.view.get(name), str))  # try text first
-            variants = ({name: each} for name in names for each in _variants(base.view.get(name)))
+            names.sort(key=lambda name: not isinstance(base.file_row.get(name), str))  # try text first
+            variants = ({name: each} for name in names for each in _variants(base.file_row.get(name)))
             if (found := next((each for each in variants if fits(unique, each)), None)) is None:
                 return {}
             cells.update(found)

@@ -70,7 +70,7 @@ class Verdict(NamedTuple):
     @property
     def missing(self) -> list[Reference]:
         """The references that hide the row."""
-        return [each for each in self.unmet if None not in each.wanted(self.base.view)]
+        return [each for each in self.unmet if None not in each.parent_values(self.base.file_row)]
 
 
 def decide(world: World) -> dict[RowId, Verdict]:
@@ -103,12 +103,12 @@ class _Row:
         self.id = row
         self.table = table
         self.base = base
-        self.own = base.own
+        self.mesh_row = base.mesh_row
         self.is_fixed = is_fixed  # it is settled, or only the file has it
         self.links: list[_Link] = []
         self.children: list[_Row] = []
         self.referred: set[str] = set()  # the columns that rows of its group may refer to
-        self.own_claims = base.claims if is_fixed else table.checks.claims(self.own)
+        self.own_claims = base.claims if is_fixed else table.checks.claims(self.mesh_row)
         # Over all attempts
         self.failed_wins = 0  # how often it won a clash and then did not keep the value
         self.had = set(self.own_claims)  # every claim that it has had
@@ -122,13 +122,13 @@ class _Row:
         self.is_merged = False
 
     @property
-    def view(self) -> Values:
-        return {**self.own, **self.mapped} if self.mapped else self.own
+    def file_row(self) -> Values:
+        return {**self.mesh_row, **self.mapped} if self.mapped else self.mesh_row
 
     def update_claims(self) -> None:
         """Compute the row's unique values again, since a mapped reference may be part of one."""
         if not self.is_fixed:
-            self.claims = self.table.checks.claims(self.view) if self.mapped else self.own_claims
+            self.claims = self.table.checks.claims(self.file_row) if self.mapped else self.own_claims
             self.had.update(self.claims)
 
     def stand_in(self) -> _Row | None:
@@ -143,7 +143,7 @@ class _Row:
         parents = {link.claim for link in self.links}
         # A mapped row depends on the parent that it names, and on the stand-in that the file shows.
         for link in self.links if self.mapped else ():
-            if (claim := link.reference.target.claim(link.reference.wanted(self.view))) is not None:
+            if (claim := link.reference.target.claim(link.reference.parent_values(self.file_row))) is not None:
                 parents.add((link.claim[0], claim))
         base = replace(
             self.base,
@@ -183,15 +183,15 @@ def _connect(world: World) -> list[_Row]:
 def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Claim, list[_Row]]) -> None:
     """Connect a row with the possible parents of one foreign key, unless that is null."""
     table = world.tables[reference.parent]
-    claim = reference.target.claim(reference.wanted(row.own))
+    claim = reference.target.claim(reference.parent_values(row.mesh_row))
     if claim is None:
         return
     # The author has recorded which of the rows with that id it meant, or that there was none.
-    token = references.decode(reference, row.own)
+    token = references.decode(reference, row.mesh_row)
     is_dangling = token == references.DANGLING
     parents = [] if is_dangling else by_claim.get((table.no, claim), [])
     if token is not None and table.token is not None and reference.target.is_key:
-        parents = [each for each in parents if each.own[table.token] == token]
+        parents = [each for each in parents if each.mesh_row[table.token] == token]
     is_optional = is_dangling or (row.id, reference.cell) in world.optional
     row.links.append(_Link(reference, (table.no, claim), parents, is_optional))
     for parent in parents:
@@ -207,7 +207,7 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
     names = defaultdict(list)
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
-        versions = (row.own, row.view) if row.mapped and row.id[0] not in world.group else (row.own,)
+        versions = (row.mesh_row, row.file_row) if row.mapped and row.id[0] not in world.group else (row.mesh_row,)
         for target in targets[row.id[0]] if row.hidden not in UNFIT else ():
             row.referred.update(target.columns or ())
             for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
@@ -235,7 +235,7 @@ def _follow(row: _Row) -> _Followed:
         if any(not parent.hidden and _has_referenced_values(parent, link) for parent in link.named):
             needed[reference] = link.claim[1]
         elif parent := next(filter(None, map(_Row.stand_in, link.named)), None):
-            values = [parent.view.get(name) for name in reference.parent_columns]
+            values = [parent.file_row.get(name) for name in reference.parent_columns]
             mapped.update(zip(reference.columns, values, strict=True))
             needed[reference] = reference.target.claim(values)
         elif not link.is_optional:
@@ -244,7 +244,7 @@ def _follow(row: _Row) -> _Followed:
                 mapped.update(dict.fromkeys(reference.columns))
             else:
                 is_orphan = True
-    if mapped and not _is_valid_mapping(row, {**row.own, **mapped}, needed):
+    if mapped and not _is_valid_mapping(row, {**row.mesh_row, **mapped}, needed):
         return _Followed({}, unmet, is_orphan=True)
     return _Followed(mapped, unmet, is_orphan)
 
@@ -252,13 +252,13 @@ def _follow(row: _Row) -> _Followed:
 def _has_referenced_values(parent: _Row, link: _Link) -> bool:
     """Return whether a parent has the reference's values in the file too."""
     reference = link.reference
-    values = [parent.view.get(name) for name in reference.parent_columns] if parent.mapped else None
+    values = [parent.file_row.get(name) for name in reference.parent_columns] if parent.mapped else None
     return values is None or reference.target.claim(values) == link.claim[1]
 
 
 def _is_valid_mapping(row: _Row, view: Values, needed: Mapping[Reference, bytes | None]) -> bool:
     """Return whether a mapped row is still valid, and its references agree about the columns that they share."""
-    agree = all(each.target.claim(each.wanted(view)) in (claim, None) for each, claim in needed.items())
+    agree = all(each.target.claim(each.parent_values(view)) in (claim, None) for each, claim in needed.items())
     return agree and None not in row.table.app.key_of(view) and not row.table.checks.problem(view)
 
 
@@ -319,8 +319,8 @@ class _Attempt:
                     parents.append(row)
                     continue
                 self._mappings[row].append(mapped)
-                before, row.mapped = row.view, mapped
-                if differing(before, row.view, list(row.referred)):
+                before, row.mapped = row.file_row, mapped
+                if differing(before, row.file_row, list(row.referred)):
                     row.is_disturbed = True
                     parents.append(row)
             rows = [child for row in parents for child in self._children[row]]
@@ -411,7 +411,7 @@ def _seniority(row: _Row) -> tuple[int, bool, int, RowId]:
     """Return a sort key: fixed rows first and demoted ones last, then those never deleted, then the oldest."""
     tier = 0 if row.is_fixed else 2 if row.failed_wins == _DEMOTED else 1
     token = row.table.token
-    return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.own[token], row.id)
+    return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.mesh_row[token], row.id)
 
 
 def _reason(winner: _Row, loser: _Row) -> Hidden:
@@ -423,7 +423,7 @@ def _is_duplicate(winner: _Row, loser: _Row) -> bool:
     table = loser.table.app
     if table.is_merged(loser.claims, winner.claims):
         return True
-    changed = differing(winner.view, loser.view, table.columns)
+    changed = differing(winner.file_row, loser.file_row, table.columns)
     shared = [*{*loser.claims} & {*winner.claims}]
     if any(each.on_clash is OnClash.CONFLICT and each.claim_in(shared) for each in table.rules):
         return False  # the profile wants a conflict even between equal rows

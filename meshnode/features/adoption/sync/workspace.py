@@ -12,11 +12,10 @@ from typing import Any
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.features.adoption.file.tables import Reference, Values
-from meshnode.features.adoption.migrations.columns import is_small
 from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
 from meshnode.features.adoption.migrations.provenance import Provenance
 from meshnode.features.adoption.migrations.versions import AppVersion
-from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync import base_rows, limits
 from meshnode.features.adoption.sync.base_rows import BaseRow
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable
 from meshnode.model.schema_records import MergeRule
@@ -86,7 +85,9 @@ class Workspace:
             self._defaults[table.no] = {
                 name: default
                 for name, default in table.checks.defaults.items()
-                if table.token or table.app.columns[name].not_null or (is_small(default) and defined.is_added(name))
+                if table.token
+                or table.app.columns[name].not_null
+                or (limits.fits_definition(default) and defined.is_added(name))
             }
         return self._defaults[table.no]
 
@@ -119,12 +120,12 @@ class Workspace:
 
     def parent_claims(self, table: BoundTable, row: Mapping[str, Any]) -> list[tuple[int, bytes]]:
         """Return the table number and the encoded key or unique value of each parent that a row refers to."""
-        claims = ((each, each.target.claim(each.wanted(row))) for each in table.app.references)
+        claims = ((each, each.target.claim(each.parent_values(row))) for each in table.app.references)
         return [(self.parent_table(each).no, claim) for each, claim in claims if claim is not None]
 
     def shown_parent(self, reference: Reference, view: Mapping[str, Any]) -> BaseRow | None:
         """Return the row that a foreign key refers to in the file, or None."""
-        claim = reference.target.claim(reference.wanted(view))
+        claim = reference.target.claim(reference.parent_values(view))
         found = None if claim is None else base_rows.holder(self.tx, self.parent_table(reference).no, claim)
         return None if found is None else found[1]
 
@@ -138,7 +139,7 @@ class Workspace:
         if parent is None or not parent.mapped:
             return {}
         pairs = zip(reference.columns, reference.parent_columns, strict=True)
-        return {column: parent.own.get(target) for column, target in pairs if target in parent.mapped}
+        return {column: parent.mesh_row.get(target) for column, target in pairs if target in parent.mapped}
 
     def in_mesh(self, table: BoundTable, view: Values) -> Values:
         """Return a row of the file with its foreign keys as the mesh has them."""
