@@ -12,6 +12,7 @@ from support.records import site_key
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
+from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.members.schema_ingest import add_schema_records_untrusted
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.retention import eviction
@@ -174,3 +175,13 @@ def test_the_change_feed_has_no_ancestry(devices):
     b.write({"a": 2})
     b.write(None)
     assert [each.change.values for each in b.changes()] == [{"a": 1}, {"a": 2}, {}]
+
+
+def test_a_resumed_copy_does_not_replace_the_writes_of_the_other_copy(devices):
+    a = devices[0]
+    a.write({"a": 1})
+    a.time.now_ms += 100
+    resume(a.engine.context, bytes(16))
+    a.write({"a": 3})
+    a.take([a.event(1, 50, KEY, {"a": 2})])
+    assert (a.shown(), a.losers()) == ({"a": 3}, {2})
