@@ -25,7 +25,8 @@ ENTRIES_PER_MESSAGE = 4096  # the longest names fill about half a frame
 class SentWatermarks:
     """The watermarks reported to a peer. Only changes are reported again.
 
-    The first message is sent even if empty, because it signals that the whole backlog is staged.
+    The first message is sent even if empty, because it signals that the whole backlog is staged. After that, entries
+    of authors whose events reach the peer without a relay are *deferred* until writes pause, up to a time limit.
     """
 
     __slots__ = ("_due_at", "_has_reported", "_latest_at", "_report_all", "_reported")
@@ -65,7 +66,10 @@ class SentWatermarks:
         return self._due_at
 
     def is_due(self, now_ms: int) -> bool:
-        """Return True, once, when deferred entries are due or the wall clock stepped back."""
+        """Return True, once, when deferred entries are due, and make the next report include them.
+
+        A deadline more than one idle period ahead means that the wall clock stepped back, and counts as due.
+        """
         if self._due_at is None or now_ms < self._due_at <= now_ms + IDLE_WATERMARKS_MS:
             return False
         self._report_all = True

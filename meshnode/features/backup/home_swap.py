@@ -114,17 +114,22 @@ def _rename(source: Path, target: Path, undo: ExitStack) -> None:
 
 
 def _relink_kept_home(home: Home, moved: Mapping[Path, Path], kept: Mapping[Path, Path]) -> None:
-    """Point the old home at its old databases, so that the kept folder can be read as a home."""
+    """Point the old home at its old databases, so that the kept folder can be read as a home.
+
+    `moved` maps each replaced file to its new path. `kept` maps each folder to the subfolder with its old files.
+    """
     folder = kept.get(home.path.resolve())
-    if folder is None:
+    if folder is None:  # no file of the home itself was replaced
         return
     with suppress(ConfigError):  # damaged settings are kept as they are
         old = Home(folder)
+        # The target of a symlink was not moved aside, so it must not be edited.
         if old.config.database and not old.config_path.is_symlink():
             used = Home(home.path, old.config).database_path.resolve()
             change_settings(old.config_path, {"database": str(moved.get(used, used))})
     with suppress(MeshError):  # and so is a damaged store
         old = Home(folder)
+        # Likewise, edit the store only if it was moved aside.
         if old.database_path in moved.values() and adopted_paths(old):
             with closing(DatabaseFile(old.database_path).writer()) as store, store.transaction() as tx:
                 for file in adopted_files.read_all(tx):

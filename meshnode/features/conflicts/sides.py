@@ -129,8 +129,13 @@ def _format_version(causes: Causes, version: Candidate, other: Candidate) -> Car
 
 
 def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
-    """Show the delete beside the first few rows that conflict with it, and mark what each write changed."""
-    lead, gone = group.lead, is_gone(causes, group)
+    """Show the delete beside the first few rows that conflict with it, and mark what each write changed.
+
+    `group.lead` is the conflict that decides the others. `group.row` is the deleted row, or the orphan itself if its
+    missing parent is unknown. A side is `shown` if it is the version that the application sees now.
+    """
+    lead = group.lead
+    gone = is_gone(causes, group)  # the application does not see `group.row`
     if lead.kind is Kind.ORPHAN and lead.row == group.row:
         sides = []  # nothing is known about the parent
     else:
@@ -139,6 +144,7 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
     for entry in group.entries[:_ROWS]:
         write = load_side(causes.tx, SiteNumbers(), entry.write, None)
         now = causes.values(entry.row)
+        # The write has no cells if its content is missing; the current values then stand in.
         cells = {**now, **(write.value if isinstance(write.value, dict) else {})}
         before = whole_rows.undeleted(
             each for each in whole_rows.history(causes.tx, *entry.row) if each.rank < write.rank

@@ -66,7 +66,7 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: P
     seed = secrets.token_bytes(SEED_BYTES)
     may_ask = home.passphrase.may_ask  # a prompt must stay on the thread that has the terminal
     key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
-    if key.site == invite.site:
+    if key.site == invite.site:  # possible because `write_site_key` keeps a key that is already in the home
         raise UsageError("this invite was created by this device: use it on the device that should join")
     joined, addresses = await pair(invite, key, home.config, name, timeout_s, tell)
     mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, addresses)

@@ -1,8 +1,8 @@
 """Select the events whose blobs a conflict on another member may need (profile §24.2).
 
 A blob is stored, served and downloaded only while a logged event refers to it. A member that writes to a row before its
-content has arrived records the conflict alone, and may be offline meanwhile. Only its confirmation shows that it does
-not need the content.
+content has arrived records the conflict alone, and may be offline meanwhile. Only its confirmation or its progress
+report shows that it does not need the content.
 """
 
 from __future__ import annotations
@@ -43,20 +43,22 @@ class UnconfirmedContent:
         """Return the ranks of a row's events with a blob that a member knows of and has not confirmed.
 
         That member's later write stays too, because it may be the only sign that the member knows of the blob.
+        A member is skipped if its scope or the policy excludes the event, or if its progress report shows that it has
+        the events and waits for no blob.
         """
         if not (self._has_blobs and references.of_row_exist(self._tx, self._table_no, key)):
             return set()
         events = event_log.of_row(self._tx, self._table_no, key, annotations=True)
         last_writes = {event.site: event for _, event in events}
         kept: set[Rank] = set()
-        for site, (site_no, allowed) in self._members.items():
+        for site, (site_no, may_send) in self._members.items():
             write = last_writes.get(site)
             for position, event in events:
                 if not event.referring or event.site == site or not holders.lacks_any(self._tx, site_no, position):
                     continue
                 later = [write] if write is not None and write.rank > event.rank else []
                 knows_of_blob = later or self._was_sent(site, position, event)
-                may_fetch_it = knows_of_blob and allowed(self._table_no, to_sql(event.hlc.physical))
+                may_fetch_it = knows_of_blob and may_send(self._table_no, to_sql(event.hlc.physical))
                 if may_fetch_it and not self._reports_no_need(site, event, *later):
                     kept.update(each.rank for each in (event, *later))
         return kept
