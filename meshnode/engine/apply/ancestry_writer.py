@@ -66,18 +66,18 @@ class _Row(msgspec.Struct, frozen=True, gc=False):
     reader: HeadReader
     key: bytes
     state: RowState
-    further: set[Rank] | None  # events besides the winners that its conflicts depend on; None for an ordinary row
+    non_winners: set[Rank] | None  # further events that its conflicts depend on; None for an ordinary row
     cells: Mapping[Rank, bytes | None]  # the ancestry cells of its logged winners
 
 
-class _Unmerged(msgspec.Struct, frozen=True, gc=False):
+class _EarlierChanges(msgspec.Struct, frozen=True, gc=False):
     """The claims of this transaction's earlier changes to a row, which may not have reached the store yet."""
 
     claims: dict[str | None, Claim]
     is_deleted: bool
 
 
-_NO_CHANGES = _Unmerged({}, is_deleted=False)
+_NO_CHANGES = _EarlierChanges({}, is_deleted=False)
 
 
 class AncestryWriter:
@@ -91,35 +91,45 @@ class AncestryWriter:
         self._default_view = default_view
         self._periods = periods(context, tx)
         self._default = Claim(own_range.start)
-        self._unmerged: dict[tuple[int, bytes], _Unmerged] = {}  # by table number and key
-        self._last_page: dict[tuple[int, bytes], _Unmerged] = {}  # the same, from before the log last grew
+        self._unmerged: dict[tuple[int, bytes], _EarlierChanges] = {}  # by table number and key
+        self._last_page: dict[tuple[int, bytes], _EarlierChanges] = {}  # the same, from before the log last grew
         self._position = context.next_position
 
     def rewrite(self, changes: Sequence[LocalChange]) -> dict[int, list[LocalChange]]:
         """Return what to sign instead of each change that may not have the default ancestry, by its index."""
         if self._position != self._context.next_position:  # all but the last page are in the store by now
-            self._position, self._last_page, self._unmerged = self._context.next_position, self._unmerged, {}
+            self._position = self._context.next_position
+            self._last_page = self._unmerged
+            self._unmerged = {}
         by_table: dict[tuple[str, str], list[int]] = {}
         for index, change in enumerate(changes):
             by_table.setdefault((change.schema, change.table), []).append(index)
-        rewritten = {}
+        rewritten: dict[int, list[LocalChange]] = {}
         for name, indexes in by_table.items():
             entry = self._context.tables.entry(self._tx, *name)
             table = self._context.destination(self._tx, entry)
             if table is None:
                 continue  # ingest refuses the write
-            if self._is_only_author(table) and all(changes[index].view is None for index in indexes):
-                continue
-            keys = [encode_key(changes[index].key) for index in indexes]
-            with_view = {key for index, key in zip(indexes, keys, strict=True) if changes[index].view is not None}
-            rows = self._shared_rows(entry, table, keys, with_view)
-            for index, key in zip(indexes, keys, strict=True) if table.merge_rules or self._is_explicit else ():
+            rewritten.update(self._rewrite_table(entry, table, changes, indexes))
+        return rewritten
+
+    def _rewrite_table(
+        self, entry: TableEntry, table: ReplicatedTable, changes: Sequence[LocalChange], indexes: Sequence[int]
+    ) -> Iterator[tuple[int, list[LocalChange]]]:
+        """Yield the index and replacement of each of one table's changes that may not have the default ancestry."""
+        if self._is_only_author(table) and all(changes[index].view is None for index in indexes):
+            return
+        keys = {index: encode_key(changes[index].key) for index in indexes}
+        with_view = {key for index, key in keys.items() if changes[index].view is not None}
+        rows = self._shared_rows(entry, table, list(keys.values()), with_view)
+        if table.merge_rules or self._is_explicit:  # even a write with no other author's to include may need claims
+            for index, key in keys.items():
                 if key not in rows and (self._is_explicit or self._inserted_sums(table, changes[index])):
                     rows[key] = _Row(entry, table, self._reader(table), key, RowState(), None, {})
-            for index, key in zip(indexes, keys, strict=True) if rows else ():
+        if rows:
+            for index, key in keys.items():
                 if key in rows:
-                    rewritten[index] = list(self._rewrite(rows[key], changes[index]))
-        return rewritten
+                    yield index, list(self._rewrite(rows[key], changes[index]))
 
     def cell_after(
         self, entry: TableEntry, table: ReplicatedTable, earlier: Sequence[Event], change: LocalChange
@@ -135,7 +145,8 @@ class AncestryWriter:
 
     def _inserted_sums(self, table: ReplicatedTable, change: LocalChange) -> list[str]:
         """Return the `sum` columns that a user's insert sets. Each may be a starting value, or a first increment."""
-        view, columns = change.view or self._default_view, change.columns or {}
+        view = change.view or self._default_view
+        columns = change.columns or {}
         sums = (name for name, rule in table.merge_rules.items() if rule is MergeRule.SUM and columns.get(name))
         return [name for name in sums if view.edits is None or name in view.uncertain]
 
@@ -147,25 +158,31 @@ class AncestryWriter:
     def _shared_rows(
         self, entry: TableEntry, table: ReplicatedTable, keys: Sequence[bytes], with_view: set[bytes]
     ) -> dict[bytes, _Row]:
-        """Load the rows that have more to include than this site's writes of this period."""
+        """Load the existing rows for which the default claim, this site's writes of this period, may be wrong.
+
+        That is so if a row has other heads or merge rules, a change with its own view, or a winner beyond that claim.
+        """
         states = {key: state for key, (state, _) in row_states.load(self._tx, table.no, keys).items()}
         if not states:
             return {}
         saved_ranks = row_heads.load(self._tx, table.no, list(states))
         ranks = {key: state.ranks() for key, state in states.items()}
-        site, start, reader = self._context.site, self._start, self._reader(table)
+        site = self._context.site
+        reader = self._reader(table)
         cells = event_log.ancestry_cells(self._tx, set().union(*ranks.values()))
-        own = {rank for rank, cell in cells.items() if cell is None and rank[SITE_OF_RANK] == site}
-        own -= {rank for rank in own if reading_of(rank) <= start} if start else set()
+        in_default = {rank for rank, cell in cells.items() if cell is None and rank[SITE_OF_RANK] == site}
+        if self._start:
+            in_default = {rank for rank in in_default if reading_of(rank) > self._start}
         return {
             key: _Row(entry, table, reader, key, state, saved_ranks.get(key), cells)
             for key, state in states.items()
-            if key in saved_ranks or key in with_view or table.merge_rules or not ranks[key] <= own
+            if key in saved_ranks or key in with_view or table.merge_rules or not ranks[key] <= in_default
         }
 
     def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
         """Yield what to sign for one change: the change with its ancestry, after an annotation if it needs one."""
-        columns, view = change.columns, change.view or self._default_view
+        columns = change.columns
+        view = change.view or self._default_view
         if columns is not None and len(columns) == PAYLOAD_COLUMNS:  # no room for the ancestry cell
             *most, last = columns.items()
             for part in (most, [last]):
@@ -173,18 +190,19 @@ class AncestryWriter:
             return
         row_id = row.table.no, row.key
         earlier = self._unmerged.get(row_id) or self._last_page.get(row_id, _NO_CHANGES)
-        if columns is None and earlier.is_deleted:  # the mark of a key change, which shares the first delete's carrier
+        if columns is None and earlier.is_deleted:  # a second delete marks a key change; one annotation serves both
             yield change
             return
+        # A delete needs an annotation. So does a change that sets nothing, but records a lost value or a resolution.
         is_annotation = columns is None or (not columns and bool(change.lost or view.settles))
         written = change.lost or ({} if is_annotation else written_cells(columns or {}))
-        claims = None if is_annotation or view.stale or view.settles else self._over_winners(row, written)
-        claims = claims or self._claims(row, change, view, written)
-        # The author has also seen its own earlier changes in this transaction, which the loaded row may lack.
-        for column in claims if earlier.claims else ():
-            if (before := earlier.claims.get(column, earlier.claims.get(None))) is not None:
-                claims[column] = _following(before, claims[column], is_insert=earlier.is_deleted)
-        self._unmerged[row_id] = _Unmerged({**earlier.claims, **claims}, columns is None)
+        is_plain_upsert = not (is_annotation or view.stale or view.settles)
+        claims = self._over_winners(row, written) if is_plain_upsert else None
+        if not claims:
+            claims = self._claims(row, change, view, written)
+        if earlier.claims:
+            _include_earlier(claims, earlier)
+        self._unmerged[row_id] = _EarlierChanges({**earlier.claims, **claims}, columns is None)
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         if is_default and (columns is None or (not is_annotation and claims.keys() <= written.keys())):
             yield change
@@ -201,9 +219,11 @@ class AncestryWriter:
 
         Return None if that is not enough: the row has other heads or merge rules, or a winner's ancestry is unknown.
         """
-        if row.further is not None or row.table.merge_rules:
+        if row.non_winners is not None or row.table.merge_rules:
             return None
-        by_winner: dict[Rank | None, Claims] = {} if row.state.tombstone else {None: {None: self._default}}
+        by_winner: dict[Rank | None, Claims] = {}
+        if not row.state.tombstone:  # a cell without a winner was never written, so the default claim will do
+            by_winner[None] = {None: self._default}
         claims: dict[str | None, Claim] = {}
         for column in columns:
             rank = row.state.columns.get(column)
@@ -227,7 +247,7 @@ class AncestryWriter:
         replaced: list[str | None] = [None, *heads.columns, *written] if change.columns is None else [*written]
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
-            seen.setdefault(column, []).extend(_seen(heads, column, view))
+            seen.setdefault(column, []).extend(_seen_writes(heads, column, view))
             # No conflict is listed in these columns, so nothing else would ever include their losers.
             is_unknown = column not in row.table.columns and view.sees_conflicts
             if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
@@ -236,17 +256,28 @@ class AncestryWriter:
         for name, sides in self._inferred_sides(row, view):
             claim = claims.get(name) or self._claim(row, heads, name, [])
             claims[name] = replace(claim, others=claim.others | sides)
-        # A merge rule needs to know which value an edit started from (`merge/edits.py`).
+        self._add_parents(claims, row, heads, change, seen)
+        return claims
+
+    def _add_parents(
+        self,
+        claims: dict[str | None, Claim],
+        row: _Row,
+        heads: RowHeads,
+        change: LocalChange,
+        seen: Mapping[str | None, list[Write]],
+    ) -> None:
+        """In each written column with a merge rule, name the writes that the value came from (`merge/edits.py`)."""
+        view = change.view or self._default_view
         inserted = [] if row.state.exists else self._inserted_sums(row.table, change)
         for name in row.table.merged_columns.intersection(change.columns or ()):
-            if view.merges:
+            if view.merges:  # the result of a merge
                 values = [each for each in seen[name] if name in each.cells]
                 claims[name] = replace(claims[name], parents=latest_edits(values, name), is_write_back=True)
-            elif name in view.uncertain or name in inserted:
+            elif name in view.uncertain or name in inserted:  # a sum that may hold an increment
                 claims[name] = replace(claims[name], parents=(UNKNOWN_WRITE,))
-            elif row.state.exists and (view.edits is None or name in view.edits):
-                claims[name] = replace(claims[name], parents=_edited(heads, name, view))
-        return claims
+            elif row.state.exists and (view.edits is None or name in view.edits):  # a user's edit
+                claims[name] = replace(claims[name], parents=_parents_of_edit(heads, name, view))
 
     def _inferred_sides(self, row: _Row, view: View) -> Iterator[tuple[str, Ranges]]:
         """Yield the column and both writes of each conflict that this change resolves and that predates ancestry.
@@ -262,7 +293,7 @@ class AncestryWriter:
         """Load a row's heads. Read its whole history if asked to, or if a winner in `columns` has no ancestry."""
         with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not keep its row from being written
             if not whole:
-                heads = row.reader.among(row.state, row.further or ())
+                heads = row.reader.among(row.state, row.non_winners or ())
                 if all(each is None or each.claims is not None for each in map(heads.winner, columns)):
                     return heads
             return row.reader.of_history(row.key, row.state)
@@ -271,7 +302,11 @@ class AncestryWriter:
     def _seen_in_conflicts(
         self, row: _Row, heads: RowHeads, view: View, replaced: Sequence[str | None]
     ) -> dict[str | None, list[Write]]:
-        """Return the losing heads of the conflicts that a write ends, by column."""
+        """Return the losing heads of the conflicts that a write ends, by column.
+
+        It ends those that its view names. It also ends those in the `replaced` columns, or about the whole row, if its
+        author was shown them or has dismissed them.
+        """
         clashes = heads.clashes(row.table.listed_columns)
         seen = dict[str | None, list[Write]]()
         stored = conflict_store.derived(self._tx, row.table.no, row.key) if clashes else []
@@ -293,54 +328,61 @@ class AncestryWriter:
     def _claim(self, row: _Row, heads: RowHeads, column: str | None, seen: Sequence[Write]) -> Claim:
         """Express the writes that were `seen` in a column, and all that they include, as ranges of clocks."""
         included = reduce(or_, (each.included(column) for each in seen), NOTHING)
-        # A write without ancestry stands for all before it, and other devices may have some of those without it.
-        opaque = max((each.rank for each in seen if each.claims is None), default=b"")
-        for rank in {*(row.further or ()), *(each.rank for each in heads.writes)} if opaque else ():
-            if rank <= opaque and (start := self._periods.start(rank)) is not None:
-                included |= Ranges.up_to(rank, start)
+        # A write without ancestry implicitly includes all earlier ones. List those, for a device that lacks that write.
+        last_without_ancestry = max((each.rank for each in seen if each.claims is None), default=b"")
+        if last_without_ancestry:
+            for rank in {*(row.non_winners or ()), *(each.rank for each in heads.writes)}:
+                if rank <= last_without_ancestry and (start := self._periods.start(rank)) is not None:
+                    included |= Ranges.up_to(rank, start)
         site = self._context.site
-        # The site's own range begins above the last of its writes that only an unseen head stands for.
+        # Normally a write includes all of this site's in the period. But one of those may have lost a conflict that the
+        # author has not seen. The range must then begin above it, or this write would end that conflict.
         unseen = (each.included(column) for each in heads.heads(column) if each.rank not in included)
         last_unseen = max((each.last_of(site) for each in unseen), default=0)
         own_after = max(self._start, included.start_of_range(site, last_unseen))
         return Claim(own_after, included.until(own_after, site))
 
 
-def _seen(heads: RowHeads, column: str | None, view: View) -> list[Write]:
+def _seen_writes(heads: RowHeads, column: str | None, view: View) -> list[Write]:
     """Return the writes that the author of a change has seen in a column."""
-    if column is not None and column in view.stale:
-        # The view has only the value that the author saw, so find the latest replaced write with that value.
-        values = (each for each in heads.history(column) if each.kind is Kind.UPSERT and column in each.cells)
-        shown = (each for each in values if each.is_logged and same_value(each.cells[column], view.stale[column]))
-        base = [each for each in shown if each is not heads.winner(column)][:1]
-        deletes = [each for each in heads.heads(column) if each.kind is Kind.DELETE]
-        return deletes if view.stale[column] is DELETED else base
-    winner = heads.winner(column)
     if column is None:
-        return heads.heads(column)
-    if winner is None:  # a lost value can arrive before the write that it lost to
+        return heads.heads(None)
+    winner = heads.winner(column)
+    if column in view.stale:
+        shown = view.stale[column]
+        if shown is DELETED:
+            return [each for each in heads.heads(column) if each.kind is Kind.DELETE]
+        # The view has only the outdated value that the author saw, so find the latest replaced write with that value.
+        for write in heads.history(column):
+            has_value = write.kind is Kind.UPSERT and write.is_logged and column in write.cells
+            if has_value and write is not winner and same_value(write.cells[column], shown):
+                return [write]
+        return []
+    if winner is None:  # the cell shows null: a lost value can arrive before the write that it lost to
         return [each for each in heads.heads(column) if each.cells.get(column) is None]
-    return [
-        winner,
-        *(each for each in heads.heads(column) if each is not winner and each.adds_nothing_to(winner, column)),
-    ]
+    equivalent = [each for each in heads.heads(column) if each is not winner and each.adds_nothing_to(winner, column)]
+    return [winner, *equivalent]
 
 
-def _edited(heads: RowHeads, column: str, view: View) -> tuple[bytes, ...] | None:
+def _parents_of_edit(heads: RowHeads, column: str, view: View) -> tuple[bytes, ...] | None:
     """Return the parents of an edit: the write that it changes, none for an unwritten cell, or None if it is gone."""
-    shown = next(iter(_seen(heads, column, view)), None)
+    shown = next(iter(_seen_writes(heads, column, view)), None)
     if shown is not None and shown.kind is Kind.UPSERT:
         return (shown.rank[:CLOCK_BYTES],)
     return () if view.stale.get(column) is None else None
 
 
-def _following(before: Claim, claim: Claim, *, is_insert: bool) -> Claim:
-    """Return the claim of a write that follows another to its cell in one transaction."""
-    if is_insert:
-        parents = claim.parents if claim.parents == (UNKNOWN_WRITE,) else None
-    else:
-        parents = None if claim.parents is None else (PREVIOUS_WRITE,)
-    return Claim(min(before.own_after, claim.own_after), before.others | claim.others, parents)
+def _include_earlier(claims: dict[str | None, Claim], earlier: _EarlierChanges) -> None:
+    """Extend a change's claims by the same transaction's earlier changes to its row, which the store may still lack."""
+    for column, claim in claims.items():
+        before = earlier.claims.get(column, earlier.claims.get(None))
+        if before is None:
+            continue
+        if earlier.is_deleted:  # this change inserts the row again, so it edits no known value
+            parents = claim.parents if claim.parents == (UNKNOWN_WRITE,) else None
+        else:  # an edit starts from the earlier change, whose clock is not known yet
+            parents = None if claim.parents is None else (PREVIOUS_WRITE,)
+        claims[column] = Claim(min(before.own_after, claim.own_after), before.others | claim.others, parents)
 
 
 def _without_common_names(claims: Claims, written: Mapping[str, object]) -> Claims:

@@ -63,17 +63,17 @@ def commit_events(
     author_stream: bool,
     scope: Scope,
     peer: bytes | None = None,
-    whole: StreamCompleteness | None = None,
+    completeness: StreamCompleteness | None = None,
     stage: Stage | None = None,
 ) -> list[ValidationResult]:
     """Validate and apply events in order, and return one result for each. Call within `Context.transact`.
 
     `peer` is the sender, or None for this node; unauthenticated bytes are attributed to it. If `author_stream` is set,
-    the sender's own watermarks may advance where `whole` allows it. `stage` is that of the catch-up that brought
+    the sender's own watermarks may advance where `completeness` allows it. `stage` is that of the catch-up that brought
     the events.
     """
     batch = IngestBatch(
-        context, tx, author_stream=author_stream, scope=scope, peer=peer, completeness=whole, stage=stage
+        context, tx, author_stream=author_stream, scope=scope, peer=peer, completeness=completeness, stage=stage
     )
     return batch.run(checked)
 

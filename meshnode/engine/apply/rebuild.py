@@ -60,25 +60,27 @@ class Rebuild:
         after: bytes = b"",
         *,
         keys: Collection[bytes] | None = None,
-        given_below: Hlc = ZERO,
+        former_horizon: Hlc = ZERO,
     ) -> None:
         self.after = after  # the encoded key of the last finished row
         self.rewritten = 0  # number of table rows changed
         self._context = context
         self._entry = entry
         self._destination = destination
-        self._horizon, self._generation = entry.horizon, context.generation
+        self._horizon = entry.horizon
+        self._generation = context.generation
         self._choice = choice
-        self._given_below = given_below  # a former horizon: the log may lack the events of cells below it
-        self._all = choice is None and keys is None
-        self._folds = RebuildBuffer("whole" if self._all else "chosen" if keys is None else "named")
+        self._former_horizon = former_horizon  # the log may lack the events of cells below it
+        self._selects_all = choice is None and keys is None
+        self._folds = RebuildBuffer("whole" if self._selects_all else "chosen" if keys is None else "named")
         self._folds.create(tx)
-        self._scanned: bytes | None = after  # the last key scanned; None once selection is done
-        self._chosen = self._all  # whether there is any row to recompute
+        self._selected_to: bytes | None = after  # the last key scanned; None once selection is done
+        self._has_rows = self._selects_all  # whether there is any row to recompute
         if keys is not None:
             self._folds.expect(tx, keys)
-            self._scanned, self._chosen = None, True
-        self._read = 0  # the last log position folded
+            self._selected_to = None
+            self._has_rows = True
+        self._folded_to = 0  # the last log position folded
 
     def fits(self, entry: TableEntry, destination: ReplicatedTable) -> bool:
         """Return whether the rebuild is still valid: the table, its horizon and the membership are unchanged."""
@@ -88,13 +90,13 @@ class Rebuild:
     def step(self, tx: Tx) -> bool:
         """Run one bounded step. Return whether more remains."""
         newest = self._context.next_position - 1
-        if self._scanned is not None:
-            self._select_rows(tx, self._scanned)
-            more = self._scanned is not None or self._chosen
+        if self._selected_to is not None:
+            self._select_rows(tx, self._selected_to)
+            more = self._selected_to is not None or self._has_rows
         else:
-            if self._read < newest:
-                self._feed(tx, newest)
-            more = self._read < newest or self._write_rows(tx)
+            if self._folded_to < newest:
+                self._fold_log_page(tx, newest)
+            more = self._folded_to < newest or self._write_rows(tx)
         if not more:
             self._folds.drop(tx)
         return more
@@ -104,27 +106,27 @@ class Rebuild:
         page = row_states.page(tx, self._destination.no, after, ROWS_LOOKED_AT)
         keys = [key for key, state, _ in page if self._choice is None or self._choice(key, state)]
         self._folds.expect(tx, keys)
-        self._chosen = self._chosen or bool(keys)
-        self._scanned = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
+        self._has_rows = self._has_rows or bool(keys)
+        self._selected_to = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
 
-    def _feed(self, tx: Tx, newest: int) -> None:
+    def _fold_log_page(self, tx: Tx, newest: int) -> None:
         """Fold the next page of the table's events, skipping those that are held or below the horizon."""
-        top = min(self._read + POSITIONS_PER_STEP, newest)
-        found, self._read = event_log.read_table_up(tx, self._destination.no, self._read, top, BYTES_PER_STEP)
+        top = min(self._folded_to + POSITIONS_PER_STEP, newest)
+        found, self._folded_to = event_log.read_table_up(tx, self._destination.no, self._folded_to, top, BYTES_PER_STEP)
         events: dict[bytes, list[Event]] = {}
         for event in (event_log.parse(each.event) for each in found):
-            if self._counts(event) and event.key_bytes > self.after:
+            if self._is_usable(event) and event.key_bytes > self.after:
                 events.setdefault(event.key_bytes, []).append(event)
-        for key_bytes, fresh in events.items():  # one row in memory at a time: its values may be large
+        for key_bytes, row_events in events.items():  # one row in memory at a time: its values may be large
             fold = self._folds.find(tx, key_bytes)
-            if fold is None and not self._all:
+            if fold is None and not self._selects_all:
                 continue
             fold = fold or RowFold(None)
-            for event in fresh:
-                _fold(fold, self._destination, event)
+            for event in row_events:
+                _fold_event(fold, self._destination, event)
             self._folds.save(tx, key_bytes, fold)
 
-    def _counts(self, event: Event) -> bool:
+    def _is_usable(self, event: Event) -> bool:
         """Return whether an event may feed a row: it is above the horizon, fits the table's key and is not revoked."""
         if event.hlc < self._entry.horizon or not self._destination.takes(event):
             return False
@@ -141,36 +143,37 @@ class Rebuild:
             key = key_values(self._destination, key_bytes)
             if key is not None:
                 state, reason = before.get(key_bytes, (None, None))
-                fold = self._folded(tx, state, from_log)
-                self._reclaim_blobs(tx, key_bytes, fold)
+                fold = self._with_kept_state(tx, state, from_log)
+                self._index_blobs(tx, key_bytes, fold)
                 updates.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
                 _note_partial(self._context, tx, self._entry, self._destination, updates[-1])
         self.rewritten += self._rematerializer(tx).write(updates)
-        states = {each.key_bytes: each.after for each in updates if not self._all or each.after != each.before}
+        states = {each.key_bytes: each.after for each in updates if not self._selects_all or each.after != each.before}
         Derivation(self._context, tx, self._entry, self._destination).rebuild(states)
         self.after = page[-1][0]
         return True
 
-    def _reclaim_blobs(self, tx: Tx, key_bytes: bytes, fold: RowFold) -> None:
+    def _index_blobs(self, tx: Tx, key_bytes: bytes, fold: RowFold) -> None:
         """Index the row's blobs again. Compaction lets go of a replaced one, which a purge can make current."""
         current = {blob_of(found) for found in map(reference_in, fold.values.values()) if found is not None}
-        for position, event in (
-            event_log.of_row(tx, self._destination.no, key_bytes, annotations=True) if current else ()
-        ):
-            if current.intersection(map(blob_of, event.references().values())) - references.at(tx, position):
+        if not current:
+            return
+        for position, event in event_log.of_row(tx, self._destination.no, key_bytes, annotations=True):
+            needed = current.intersection(map(blob_of, event.references().values()))
+            if not needed <= references.at(tx, position):
                 references.add(tx, position, self._context.sites.number(tx, event.site), self._destination.no, event)
 
     def _rematerializer(self, tx: Tx) -> Rematerializer:
         """Return the row writer. It reports changes as caused by a purge; the subclass for repairs overrides that."""
         return Rematerializer(self._context, tx, self._entry, self._destination, taken_back=True)
 
-    def _given(self, _tx: Tx, state: RowState) -> RowState:
+    def _kept_state(self, _tx: Tx, state: RowState) -> RowState:
         """Return the part of a row state to keep as it is, because the log may lack its events."""
-        return frozen_state(state, max(self._entry.horizon, self._given_below), self._context.membership)
+        return frozen_state(state, max(self._entry.horizon, self._former_horizon), self._context.membership)
 
-    def _folded(self, tx: Tx, state: RowState | None, from_log: RowFold) -> RowFold:
+    def _with_kept_state(self, tx: Tx, state: RowState | None, from_log: RowFold) -> RowFold:
         """Merge the state folded from the log into the kept part of the stored state."""
-        fold = RowFold(None if state is None else self._given(tx, state))
+        fold = RowFold(None if state is None else self._kept_state(tx, state))
         found = from_log.state
         if found.tombstone is not None:
             fold.delete(found.tombstone)
@@ -211,17 +214,17 @@ def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowSt
     return partial_state(state, stays)
 
 
-def partial_state(state: RowState, stays: Callable[[Rank], bool]) -> RowState:
-    """Return a row state reduced to the ranks that satisfy `stays`."""
+def partial_state(state: RowState, keep: Callable[[Rank], bool]) -> RowState:
+    """Return a row state reduced to the ranks that satisfy `keep`."""
     tombstone, upsert = state.tombstone, state.upsert
-    below = {name: rank for name, rank in state.columns.items() if stays(rank)}
-    upsert = upsert if upsert is not None and stays(upsert) else None
-    if upsert is None and below:
-        upsert = max(below.values())  # the newest remaining upsert that is known
-    return RowState(tombstone if tombstone is not None and stays(tombstone) else None, upsert, below)
+    columns = {name: rank for name, rank in state.columns.items() if keep(rank)}
+    upsert = upsert if upsert is not None and keep(upsert) else None
+    if upsert is None and columns:
+        upsert = max(columns.values())  # the newest remaining upsert that is known
+    return RowState(tombstone if tombstone is not None and keep(tombstone) else None, upsert, columns)
 
 
-def _fold(fold: RowFold, destination: ReplicatedTable, event: Event) -> None:
+def _fold_event(fold: RowFold, destination: ReplicatedTable, event: Event) -> None:
     if event.columns is None:
         fold.delete(event.rank)
     else:
@@ -236,19 +239,24 @@ def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...
     return tuple(key[column.name] for column in destination.key)
 
 
-def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, each: RowUpdate) -> None:
+def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, update: RowUpdate) -> None:
     """Mark a row as partial if it lost a write whose predecessor may lie below the horizon."""
-    if each.before is None or entry.horizon == ZERO:
+    if update.before is None or entry.horizon == ZERO:
         return
-    after = each.after
-    known = ((name, rank) for name, rank in each.before.columns.items() if name in destination.columns)
-    moved = any(_lowered(rank, after.columns.get(name)) for name, rank in known)
-    if moved or _lowered(each.before.upsert, after.upsert) or _lowered(each.before.tombstone, after.tombstone):
-        key, horizon = key_text(cbor.decode_untrusted(each.key_bytes)), clock_text(entry.horizon)
+    after = update.after
+    known = ((name, rank) for name, rank in update.before.columns.items() if name in destination.columns)
+    lost_a_cell = any(_was_reverted(rank, after.columns.get(name)) for name, rank in known)
+    if (
+        lost_a_cell
+        or _was_reverted(update.before.upsert, after.upsert)
+        or _was_reverted(update.before.tombstone, after.tombstone)
+    ):
+        key, horizon = key_text(cbor.decode_untrusted(update.key_bytes)), clock_text(entry.horizon)
         sample = f"row {key} was rebuilt and may lack values from before the horizon {horizon}"
         context.record_notice(tx, "partial", None, sample, table=entry.text)
-        each.partial = True
+        update.partial = True
 
 
-def _lowered(before: Rank | None, after: Rank | None) -> bool:
+def _was_reverted(before: Rank | None, after: Rank | None) -> bool:
+    """Return whether the write `before` has given way to an older one, or to none."""
     return before is not None and (after is None or after < before)

@@ -69,13 +69,13 @@ class WatermarkTracker:
         With `advances`, they also raise the watermark, if they came on their author's own stream without a gap.
         """
         raises_watermark = advances and signer.is_own_stream and self._is_complete(signer, target)
-        if signer.untracked is not None and signer.untracked.is_open:
+        if signer.untracked is not None and signer.untracked.has_rejections:
             signer.untracked.settle(*clocks)
             self._untracked[signer.no] = signer.untracked
         group = self.track(signer, target) if raises_watermark else self._find(signer, target)
         if group is None:
             return
-        if group.is_open:
+        if group.has_rejections:
             group.settle(*clocks)
         if raises_watermark:
             group.reach(max(clocks))
@@ -141,13 +141,13 @@ class WatermarkTracker:
         for entry, site, hlc in self._streamed.values():
             deleted_values.note_sent_by_deleter(self._tx, entry, site, hlc)
         for group in untracked:
-            if not group.is_open:
+            if not group.has_rejections:
                 watermarks.advance_site(self._tx, group.site_no)
 
     @staticmethod
     def _may_have_untracked_rejection(signer: Signer, group: Group) -> bool:
         """Return whether the group has no watermark yet, and may have had an event rejected while it was untracked."""
-        return group.applied == ZERO and signer.untracked is not None and signer.untracked.is_open
+        return group.applied == ZERO and signer.untracked is not None and signer.untracked.has_rejections
 
     def _find(self, signer: Signer, target: Target) -> Group | None:
         """Return the stored group of an author and a table, or None. It is loaded once per batch."""

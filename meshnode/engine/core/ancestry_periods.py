@@ -36,14 +36,14 @@ class OwnRange(NamedTuple):
     is_period: bool = True  # otherwise every event must state the range itself
 
 
-class _Known(Cache):
+class _PeriodCache(Cache):
     generation = -1
     periods = Periods()
 
 
 def periods(context: Context, tx: Tx) -> Periods:
     """Return the members' periods, reading them again only after a new schema record."""
-    known, generation = context.cache(_Known), schema_records.generation(tx)
+    known, generation = context.cache(_PeriodCache), schema_records.generation(tx)
     if known.generation != generation:
         known.generation = generation
         try:
@@ -58,7 +58,7 @@ def old_members(context: Context, tx: Tx) -> set[bytes]:
     latest, membership = periods(context, tx).latest, context.membership
     named = {site for each in latest.values() for site in each.waits_for}
     named.update(site for (site,) in tx.execute("SELECT site FROM meshnode_old_members"))
-    members = (named & membership.by_site.keys()) - {context.site, *latest}
+    members = (named & membership.by_site.keys()) - {context.site, *latest}  # a site that announces has upgraded
     return {site for site in members if membership.retired(site) is None}
 
 
@@ -69,15 +69,18 @@ def announce(context: Context, tx: Tx) -> None:
         return
     waits_for = old_members(context, tx)
     own = latest.get(context.site)
-    if own is None or not waits_for <= set(own.waits_for) or (own.waits_for and not waits_for):
+    announced = set(own.waits_for) if own else set()
+    found_old_member = not waits_for <= announced
+    all_upgraded = announced and not waits_for
+    if own is None or found_old_member or all_upgraded:
         # A first period can cover all times only if the site has no earlier event, not even a lost one.
         is_new = context.next_position == 1 and meta.read(tx, RESUMED) is None
-        _begin(context, tx, ZERO if is_new else context.clock, tuple(sorted(waits_for)))
+        _begin_period(context, tx, ZERO if is_new else context.clock, tuple(sorted(waits_for)))
 
 
 def announce_from_the_start(context: Context, tx: Tx) -> None:
     """Begin the first period in a mesh that this site joins. It covers the rows that it brings, at their old times."""
-    _begin(context, tx, ZERO, ())
+    _begin_period(context, tx, ZERO, ())
 
 
 def note_old_member(context: Context, tx: Tx, site: bytes) -> None:
@@ -91,25 +94,30 @@ def note_old_hello(context: Context, tx: Tx, site: bytes) -> None:
     """Handle a hello without the feature. A member that was downgraded cannot end its own period, so this site does."""
     latest = periods(context, tx).latest
     if site in latest and context.site in latest:
-        _begin(context, tx, context.clock, (site,), ends=(site, latest[site].issued))
+        _begin_period(context, tx, context.clock, (site,), ends=(site, latest[site].issued))
     note_old_member(context, tx, site)
 
 
 def by_own_range(
     context: Context, tx: Tx, changes: Iterable[tuple[int, T]]
 ) -> Iterator[tuple[OwnRange | None, Iterator[tuple[int, T]]]]:
-    """Split timed changes into runs that share an own range, or have no ancestry. Usually there is a single run."""
+    """Split changes, each given with its time, into runs that include the same earlier writes of this site.
+
+    Usually there is a single run. After a restore, changes dated before the end of the lost events form one run per
+    millisecond, and all later ones a last run. The range is None if the events have no ancestry.
+    """
     lost_ms: int | None = meta.read(tx, meta.LOST_UNTIL)
     if lost_ms is not None and lost_ms > context.env.wall_ms():
         lost_ms = 0  # a clock was ahead; the new period must not wait for this one to catch up
     latest_ms = context.clock.physical
 
-    def moment(change: tuple[int, T]) -> int:
+    def run_key(change: tuple[int, T]) -> int:
         nonlocal latest_ms
         latest_ms = max(latest_ms, change[0])  # the clock never goes back
         return min(latest_ms, lost_ms or 0)
 
-    for run in [iter(changes)] if lost_ms is None else (run for _, run in groupby(changes, moment)):
+    runs = [iter(changes)] if lost_ms is None else (run for _, run in groupby(changes, run_key))
+    for run in runs:
         if (first := next(run, None)) is not None:
             yield _own_range(context, tx, first[0], lost_ms), chain([first], run)
 
@@ -130,7 +138,7 @@ def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> Own
         return None if own.waits_for else OwnRange(reading(before), is_period=False)
     if own.after >= first or lost_ms is not None:
         meta.remove(tx, meta.LOST_UNTIL)
-        _begin(context, tx, before, own.waits_for)
+        _begin_period(context, tx, before, own.waits_for)
     start = periods(context, tx).start(clock_bytes(first, context.site))
     return None if start is None else OwnRange(start)
 
@@ -152,7 +160,7 @@ def derives_conflict_with(context: Context, tx: Tx, rank: Rank) -> bool:
     return number is not None and event_log.has_clock(tx, number, hlc_of_rank(rank))
 
 
-def _begin(
+def _begin_period(
     context: Context, tx: Tx, after: Hlc, waits_for: tuple[bytes, ...], ends: tuple[bytes, Hlc] | None = None
 ) -> None:
     """Announce a period for the events above `after`. They have ancestry only if `waits_for` is empty."""

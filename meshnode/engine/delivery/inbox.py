@@ -207,7 +207,7 @@ def _commit_batches(
         author_stream=author_stream,
         scope=job.scope,
         peer=job.stream.peer,
-        whole=read_completeness(job.tx, job.stream),
+        completeness=read_completeness(job.tx, job.stream),
         stage=stage,
     )
     if context.next_position > first:  # the peer has these events, so they need not be offered to it

@@ -145,7 +145,9 @@ class _Purge:
                 self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in purged)
                 return bool(purged)
 
-            self._rebuild = Rebuild(self._context, tx, entry, destination, depends_on_purged, given_below=evicted_below)
+            self._rebuild = Rebuild(
+                self._context, tx, entry, destination, depends_on_purged, former_horizon=evicted_below
+            )
         more = self._rebuild.step(tx)
         if self._reverted_ms:
             gaps.note_purged(tx, destination.no, min(self._reverted_ms))

@@ -28,7 +28,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import Verdict
 from meshnode.store.blobs import large_values
-from meshnode.store.log import clock_bounds, event_log, future_events, gaps
+from meshnode.store.log import clock_bounds, clock_ranges, event_log, gaps
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
@@ -120,7 +120,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
         # The new clock must exceed every valid one that this device knew when it made the write.
         floor = max(
             floor,
-            future_events.newest_between(tx, previous_position, write.position, limit),
+            clock_ranges.newest_between(tx, previous_position, write.position, limit),
             clock_bounds.highest(tx, previous_hlc, write.hlc, limit),
             write.table.horizon,
         )
@@ -149,7 +149,7 @@ def own_writes(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
 
 def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
     """Yield this device's logged writes with clocks above `limit`."""
-    for entry in future_events.of_site(tx, context.site, limit):
+    for entry in clock_ranges.of_site_above(tx, context.site, limit):
         event = event_log.read_row(tx, entry.position)
         assert event is not None
         table = context.tables.entry(tx, event.schema, event.table)

@@ -33,27 +33,28 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.shapes import RebuildProgress
 
 STEPS_AT_ONCE: Final = 8  # steps run in the transaction that detects a change
-_WHOLE: Final = "whole table"
+_REBUILD_JOB: Final = "whole table"
 
 
 def detect_schema_changes(context: Context, tx: Tx) -> None:
     """Compare each table with its stored shape and schedule the updates. Short ones finish in this transaction."""
-    seen = catalog.read_seen(tx)
-    now = seen if seen is not None and seen.version == catalog.version_now(tx) else catalog.read_now(tx)
-    same = None if now == seen else catalog.same_tables(seen, now)
+    previous = catalog.read_seen(tx)
+    current = previous if previous is not None and previous.version == catalog.version_now(tx) else catalog.read_now(tx)
+    # The tables that a schema change has left alone, or None if there was no change.
+    untouched = None if current == previous else catalog.same_tables(previous, current)
     # Dropping the last column and adding another looks like a rename, but takes two statements.
-    one_statement = seen is not None and now.version == seen.version + 1
+    one_statement = previous is not None and current.version == previous.version + 1
     for entry in context.tables.registered(tx):
         if one_statement:
             column_renames.follow_sql_rename(context, tx, entry)
         destination = context.destination(tx, entry)
         if destination is not None:
-            changed = same is not None and (entry.text not in same or _is_emptied(tx, destination))
-            _compare(context, tx, entry, destination, changed=changed)
-        elif same is not None and entry.no is not None:
+            changed = untouched is not None and (entry.text not in untouched or _is_emptied(tx, destination))
+            _schedule_update(context, tx, entry, destination, changed=changed)
+        elif untouched is not None and entry.no is not None:  # unusable for now, as in the middle of a migration
             shapes.compare_later(tx, entry.no, context.next_position)
-    if same is not None:
-        catalog.write_seen(tx, now)
+    if untouched is not None:
+        catalog.write_seen(tx, current)
     for _ in range(STEPS_AT_ONCE):
         if not step(context, tx):
             break
@@ -70,7 +71,7 @@ def record_new_table(tx: Tx, destination: ReplicatedTable) -> None:
 def reregister_table(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """Schedule a comparison if the table was registered before, because it may have changed in between."""
     if shapes.read(tx, destination.no)[0] is not None:
-        _compare(context, tx, entry, destination, changed=True)
+        _schedule_update(context, tx, entry, destination, changed=True)
         context.pending.schema_update = True
 
 
@@ -81,7 +82,7 @@ def step(context: Context, tx: Tx) -> bool:
         assert progress is not None
         following: RebuildProgress | None
         if progress.whole:
-            following = _step_whole(context, tx, entry, destination, progress)
+            following = _step_rebuild(context, tx, entry, destination, progress)
         elif progress.after is not None:
             following = _step_rows(context, tx, entry, destination, progress)
         else:
@@ -108,36 +109,38 @@ def _is_emptied(tx: Tx, destination: ReplicatedTable) -> bool:
     return not found[0] and bool(row_states.keys_after(tx, destination.no, b"", 1))
 
 
-def _compare(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, *, changed: bool) -> None:
+def _schedule_update(
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, *, changed: bool
+) -> None:
     """Schedule an update if a table's columns differ from its stored shape, or if it may have `changed` otherwise."""
     stored, progress = shapes.read(tx, destination.no)
     shape = shapes.shape_of(destination)
     if stored == shape and not changed:
         return
-    names = [] if stored is None else shapes.changed_columns(stored, shape)  # None for all
-    shapes.forget_ignored(tx, destination.no, names)
+    to_refill = [] if stored is None else shapes.changed_columns(stored, shape)  # None for all
+    shapes.forget_ignored(tx, destination.no, to_refill)
     whole, refold = (progress.whole, progress.refold) if progress is not None else (False, False)
-    if stored is not None and (gained := dict(set(shape.aliases) - set(stored.aliases))):
-        shapes.forget_ignored(tx, destination.no, list(gained))
+    if stored is not None and (new_aliases := dict(set(shape.aliases) - set(stored.aliases))):
+        shapes.forget_ignored(tx, destination.no, list(new_aliases))
         refold = True  # events under these names may have been ignored
-    if progress is not None and names is not None:  # merge with the pending update's remaining columns
-        names = None if progress.names is None else sorted({*names, *progress.names} & shape.columns.keys())
+    if progress is not None and to_refill is not None:  # merge with the pending update's remaining columns
+        to_refill = None if progress.names is None else sorted({*to_refill, *progress.names} & shape.columns.keys())
     if stored != shape:
         shapes.write_shape(tx, destination.no, shape)
-    shapes.write_progress(tx, destination.no, RebuildProgress(names, b"", context.next_position, whole, refold))
+    shapes.write_progress(tx, destination.no, RebuildProgress(to_refill, b"", context.next_position, whole, refold))
 
 
-def _step_whole(
+def _step_rebuild(
     context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, progress: RebuildProgress
 ) -> RebuildProgress:
     """Run one step of a full rebuild, which resumes from `progress.after` after a restart."""
     done = progress.after or b""
-    rebuild = context.pending.jobs.get(_WHOLE)
+    rebuild = context.pending.jobs.get(_REBUILD_JOB)
     if not (isinstance(rebuild, Rebuild) and rebuild.after == done and rebuild.fits(entry, destination)):
-        rebuild = context.pending.jobs[_WHOLE] = Rebuild(context, tx, entry, destination, after=done)
+        rebuild = context.pending.jobs[_REBUILD_JOB] = Rebuild(context, tx, entry, destination, after=done)
     if rebuild.step(tx):
         return progress._replace(after=rebuild.after)
-    del context.pending.jobs[_WHOLE]
+    del context.pending.jobs[_REBUILD_JOB]
     return progress._replace(after=b"", whole=False)
 
 
@@ -158,7 +161,7 @@ def _step_rows(
             obsolete.append(key_bytes)
             continue
         lost = reason is None and state.exists and rematerializer.shown(key) is None
-        after = _kept(context, entry, destination, state, progress.names, lost=lost)
+        after = _surviving_state(context, entry, destination, state, progress.names, lost=lost)
         partial = lost and after != state and entry.horizon > ZERO
         if partial:
             named = key_text(cbor.decode_untrusted(key_bytes))
@@ -170,17 +173,17 @@ def _step_rows(
     row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (profile §5)
     if len(page) == BATCH_EVENTS:
         return progress._replace(after=page[-1][0])
-    if progress.names == [] and not progress.refold:
+    if progress.names == [] and not progress.refold:  # no column needs the second pass
         return None
     return progress._replace(after=None, top=context.next_position)
 
 
-def _kept(
+def _surviving_state(
     context: Context,
     entry: TableEntry,
     destination: ReplicatedTable,
     state: RowState,
-    names: Sequence[str] | None,
+    redeclared: Sequence[str] | None,
     *,
     lost: bool,
 ) -> RowState:
@@ -189,15 +192,16 @@ def _kept(
     Dropped and redeclared columns lose their clocks; the second pass refills the latter. A row that is missing from the
     table (`lost`) also loses everything below the horizon.
     """
-    if names is None:  # the primary key changed, so all columns are refilled from the log
+    if redeclared is None:  # the primary key changed, so all columns are refilled from the log
         return RowState() if lost else frozen_state(state, entry.horizon, context.membership)
     if not state.exists:
         return state
-    columns = {
-        name: rank
-        for name, rank in state.columns.items()
-        if name in destination.columns and (name not in names if hlc_of_rank(rank) >= entry.horizon else not lost)
-    }
+    columns = {}
+    for name, rank in state.columns.items():
+        # Below the horizon, the log cannot refill a cell, so the table has the only copy.
+        survives = not lost if hlc_of_rank(rank) < entry.horizon else name not in redeclared
+        if survives and name in destination.columns:
+            columns[name] = rank
     upsert = state.upsert
     if lost and upsert is not None and hlc_of_rank(upsert) < entry.horizon:
         upsert = None
@@ -213,7 +217,7 @@ def _step_log(
     """Replay the next page of the log, going backwards, into new columns. Return None at its beginning."""
     bottom = max(progress.top - POSITIONS_PER_STEP, 0)
     found, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_PER_STEP)
-    names = None if progress.names is None or progress.refold else frozenset(progress.names)
+    names = None if progress.names is None or progress.refold else frozenset(progress.names)  # None for all columns
     materializer = Materializer(context, tx, replay=True)
     resolved = []
     for each in found:

@@ -53,7 +53,7 @@ class Projection:
         """Open the copy. Raises ConfigError if the file serves another purpose, StoreError if it is unusable."""
         self._database = file.writer()
         try:
-            self._database.commit_early()
+            self._database.disable_fsync()
             self._database.overwrite_deleted()
             with self._database.transaction() as tx:
                 self.at = _load_attachment(tx, file, schema_name, wall_ms)

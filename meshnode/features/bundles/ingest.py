@@ -190,7 +190,7 @@ def _commit(
             author_stream=True,
             scope=context.policy.scope,
             peer=stream.peer,
-            whole=read_completeness(tx, stream),
+            completeness=read_completeness(tx, stream),
         )
         relay_positions.record(tx, first, stream_of=None)
         frontier.merge(tx, context.site, content.clock)

@@ -17,7 +17,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.record import Record, Void
 from meshnode.store.delivery import outbound_stream, peers, resend_queue
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import future_events
+from meshnode.store.log import clock_ranges
 from meshnode.store.log import records as record_rows
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -45,9 +45,9 @@ class FutureData:
         self._membership = membership
         self._now_ms = now_ms
 
-    def events(self, site: bytes) -> Iterator[future_events.FutureEvent]:
+    def events(self, site: bytes) -> Iterator[clock_ranges.FutureEvent]:
         """Yield a site's future events in clock order."""
-        entries = future_events.of_site(self._tx, site, self.limit)
+        entries = clock_ranges.of_site_above(self._tx, site, self.limit)
         return (entry for entry in entries if self._membership.judge(site, entry.hlc) is None)
 
     @cached_property

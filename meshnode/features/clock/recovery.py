@@ -27,7 +27,7 @@ from meshnode.model.hlc import ZERO, Hlc, future_limit, tick
 from meshnode.model.record import READER, Record, Retirement, Role, Void, Vouch, seal_record
 from meshnode.model.site import SiteKey
 from meshnode.store.delivery import outbound_stream
-from meshnode.store.log import clock_bounds, future_events, notices, watermarks
+from meshnode.store.log import clock_bounds, clock_ranges, notices, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -119,7 +119,7 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
     """Set the HLC back, and reset the state that was derived from its future readings."""
     context.clock = max(context.newest_known(tx, limit), Hlc(now_ms, 0))
     meta.write(tx, meta.REWOUND_AT, context.next_position)
-    future_events.forget_evidence(tx, limit)
+    clock_ranges.forget_evidence(tx, limit)
     watermarks.retract(tx, context.sites.number(tx, context.site), lambda hlc: hlc > limit)
     for entry in context.tables.registered(tx):
         if entry.horizon > limit:

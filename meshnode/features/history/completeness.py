@@ -118,7 +118,7 @@ class Completeness:
         sites = dict(self._tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
         groups = (group for group in watermarks.read_all(self._tx) if group.table_no == self._table.no)
         # A group is open while a rejected event is outstanding, and is complete only up to that event.
-        return {sites[group.site_no]: group.applied if group.is_open else group.reached for group in groups}
+        return {sites[group.site_no]: group.applied if group.has_rejections else group.reached for group in groups}
 
     @cached_property
     def _names(self) -> dict[bytes, str]:

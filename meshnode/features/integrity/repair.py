@@ -116,7 +116,7 @@ class _RowRepair(Rebuild):
     def _rematerializer(self, tx: Tx) -> Rematerializer:
         return Rematerializer(self._context, tx, self._entry, self._destination, anew=True)
 
-    def _given(self, tx: Tx, state: RowState) -> RowState:
+    def _kept_state(self, tx: Tx, state: RowState) -> RowState:
         """Return the state to keep: clocks below the horizon, and those whose event is missing from the log."""
         context, horizon = self._context, self._entry.horizon
 

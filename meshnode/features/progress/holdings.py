@@ -86,14 +86,14 @@ def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
     """Return the clock up to which each group has arrived, by site number and table number.
 
     Like an ack, it includes events that wait for their table (`reached`). While a rejected event is still to be resent
-    (`is_open`), only the applied watermark is certain.
+    (`has_rejections`), only the applied watermark is certain.
     """
     groups = watermarks.read_all(tx)
     # Rejected events of untracked tables could belong to any of their author's groups.
-    over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNTRACKED and group.is_open}
+    over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNTRACKED and group.has_rejections}
     received = {}
     for group in groups:
-        awaits_resend = group.is_open or group.site_no in over_quota
+        awaits_resend = group.has_rejections or group.site_no in over_quota
         received[group.site_no, group.table_no] = group.applied if awaits_resend else group.reached
     return received
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from meshnode.model.hlc import Hlc
+from meshnode.limits import BATCH_EVENTS
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
@@ -46,3 +48,42 @@ def first_after(tx: Tx, group: GroupName, after: Hlc, *, after_position: int) ->
 def time_at(tx: Tx, position: int) -> int:
     """Return the physical clock of the event at a position that exists."""
     return from_sql(tx.execute("SELECT physical FROM meshnode_log WHERE position = ?", (position,)).fetchone()[0])
+
+
+class FutureEvent(NamedTuple):
+    """An event's clock, log position and table."""
+
+    hlc: Hlc
+    position: int
+    table_no: int
+
+
+def of_site_above(tx: Tx, site: bytes, limit: Hlc) -> Iterator[FutureEvent]:
+    """Yield a site's events above `limit` in clock order. Reads in pages, so the caller may write in between."""
+    after = (*map(to_sql, limit), float("inf"))
+    while rows := tx.execute(
+        "SELECT physical, logical, position, table_no FROM meshnode_log"
+        " WHERE site_no = (SELECT no FROM meshnode_sites WHERE site = ?) AND (physical, logical, position) > (?, ?, ?)"
+        " AND typeof(physical) <> 'text' AND typeof(logical) <> 'text' ORDER BY physical, logical, position LIMIT ?",
+        (site, *after, BATCH_EVENTS),
+    ).fetchall():
+        yield from (FutureEvent(Hlc(from_sql(row[0]), from_sql(row[1])), row[2], row[3]) for row in rows)
+        after = rows[-1][:3]
+
+
+def newest_between(tx: Tx, after: int, before: int, limit: Hlc) -> Hlc:
+    """Return the highest clock up to `limit` among the events between two log positions."""
+    row = tx.execute(
+        "SELECT physical, logical FROM meshnode_log WHERE position > ? AND position < ?"
+        " AND (physical, logical) <= (?, ?) ORDER BY physical DESC, logical DESC LIMIT 1",
+        (after, before, *map(to_sql, limit)),
+    ).fetchone()
+    return ZERO if row is None else Hlc(from_sql(row[0]), from_sql(row[1]))
+
+
+def forget_evidence(tx: Tx, limit: Hlc) -> None:
+    """Drop future-dated peer watermarks and conflict evidence, which would otherwise cover every new write."""
+    physical = to_sql(limit.physical)
+    tx.execute("DELETE FROM meshnode_told WHERE physical > ?", (physical,))
+    tx.execute("DELETE FROM meshnode_repeats WHERE physical > ?", (physical,))
+    tx.execute("UPDATE meshnode_taken SET physical = NULL, logical = NULL WHERE physical > ?", (physical,))

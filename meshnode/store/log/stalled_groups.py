@@ -62,7 +62,7 @@ def _reason(group: Group, held: int, known: Hlc, *, is_own: bool) -> str | None:
     """Return why a group's watermark is behind `known`, the clock of its newest known event, or None."""
     if held:
         return HELD
-    if group.is_open:
+    if group.has_rejections:
         return REJECTED
     return HOLE if known > group.applied and not is_own else None
 

@@ -53,7 +53,7 @@ class Group(msgspec.Struct):
     changed: bool = False  # it needs saving
 
     @property
-    def is_open(self) -> bool:
+    def has_rejections(self) -> bool:
         """Whether any rejected event is outstanding."""
         return self.rejected_low is not None or bool(self.rejected_highest)
 
@@ -96,14 +96,14 @@ class Group(msgspec.Struct):
 
     def reset(self) -> None:
         """Discard rejections and unconfirmed progress, because the whole group is being requested again."""
-        if self.is_open:
+        if self.has_rejections:
             self.rejected_low, self.rejected_highest = None, ()
             self.reached = self.applied
             self.changed = True
 
     def advance(self, *, held: bool) -> None:
         """Advance the watermark to `reached`, unless an event is held or outstanding (fail closed)."""
-        if not held and not self.is_open and self.reached > self.applied:
+        if not held and not self.has_rejections and self.reached > self.applied:
             self.applied = self.reached
             self.changed = True
 
@@ -146,7 +146,7 @@ def is_stalled(tx: Tx, group: Group) -> bool:
     if held.has_held(tx, group.site_no, group.table_no):
         return True
     untracked = load(tx, group.site_no, UNTRACKED) if group.applied == ZERO else None
-    return untracked is not None and untracked.is_open
+    return untracked is not None and untracked.has_rejections
 
 
 def unknown_groups(tx: Tx, site_no: int) -> int:
@@ -177,7 +177,7 @@ def of_site(tx: Tx, site_no: int) -> list[Group]:
 
 def abandon_rejected(tx: Tx, site_no: int, *, above: Hlc) -> None:
     """Stop waiting for a site's rejected events above an HLC."""
-    waiting = [group for group in of_site(tx, site_no) if group.is_open]
+    waiting = [group for group in of_site(tx, site_no) if group.has_rejections]
     for group in waiting:
         group.clear_rejected(lambda hlc: hlc > above)
     _advance(tx, waiting)

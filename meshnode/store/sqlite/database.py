@@ -290,14 +290,14 @@ class Database:
         finally:
             self._connection.execute("DETACH source")
 
-    def commit_early(self) -> None:
+    def disable_fsync(self) -> None:
         """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
         self._connection.execute("PRAGMA synchronous = NORMAL")
 
     @contextmanager
     def unsynced(self) -> Iterator[None]:
         """Commit without fsync inside the block. A power cut may undo such commits until a normal one follows."""
-        self.commit_early()
+        self.disable_fsync()
         try:
             yield
         finally:
