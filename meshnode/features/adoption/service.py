@@ -207,6 +207,8 @@ class AdoptionService:
             step = await follower.settle(deadline)
             if step.more or step.problem:
                 reasons[str(follower.path)] = step.problem or "changes are still being signed or written to it"
+            elif step.expects_watermark and self._runtime.peers.linked:
+                reasons[str(follower.path)] = "restoring a deleted parent waits for the deleter's earlier changes"
         return reasons
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:

@@ -65,7 +65,9 @@ from meshnode.features.adoption.sync.edits import keep_local_values
 from meshnode.features.adoption.sync.signing import Signed
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.retention import erasure_store
+from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.collations import define_collations
+from meshnode.model.hlc import Rank
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Wait
 from meshnode.store.tables.pending_rows import RowId
@@ -98,6 +100,7 @@ class Step(NamedTuple):
     retry: bool = False  # time alone may change that, or allow a repair or signature
     is_error: bool = False  # the file or the store could not be used
     wait: Wait = Wait.NONE  # the problem as a code, if it ends without the user
+    expects_watermark: bool = False  # a repair needs one that a peer may be about to report
 
     @classmethod
     def waiting(cls, reason: Wait | str, *, more: bool = False) -> Step:
@@ -136,6 +139,7 @@ class WorkingCopy:
         self._runtime_tables = RuntimeTables(self.session)
         self._roots = RootChanges(self.session)
         self._rejected: dict[RowId, str] = {}  # the rows that the file refused in this checkout, with its errors
+        self._awaited_since_ms: dict[Rank, int] = {}  # for each of the last plan's `awaited_deletes`
         self._question: tuple[object, QuestionError] | None = None  # the open question, and the state that raised it
         self._checked_order: object = None  # the schema version and stand-ins with which every index has been checked
         self._may_have_unsigned = True  # the store may have captured rows to sign
@@ -242,7 +246,21 @@ class WorkingCopy:
             or bool(session.state.recount)  # tables to check for rows that REPLACE removed without a note
         )
         problem = waiting_text(plan.awaited) if plan.awaited else self._preparation.problem
-        return Step(more=plan.more, problem=runtime_tables.problem or problem or self._roots.problem, retry=retry)
+        return Step(
+            more=plan.more,
+            problem=runtime_tables.problem or problem or self._roots.problem,
+            retry=retry,
+            expects_watermark=self._expects_watermark(plan),
+        )
+
+    def _expects_watermark(self, plan: Plan) -> bool:
+        """Return whether a repair has waited for a watermark for less time than a peer may delay it.
+
+        After that, no connected peer has it, and the hidden row's conflict stays listed until one does.
+        """
+        now_ms, since_ms = self.session.now_ms, self._awaited_since_ms
+        self._awaited_since_ms = {delete: since_ms.get(delete, now_ms) for delete in plan.awaited_deletes}
+        return any(now_ms - each < QUIET_WATERMARKS_MS for each in self._awaited_since_ms.values())
 
     # --- Capture
 

@@ -1,7 +1,11 @@
 """Every device lists what an automatic repair or a merge of duplicates may have got wrong."""
 
+import asyncio
+
 import pytest
 
+from meshnode.engine.delivery import inbox
+from meshnode.features.adoption import working_copy
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
@@ -60,3 +64,25 @@ def test_a_restored_parent_keeps_a_losing_edit_without_ancestry():
         await mesh.execute(a, "UPDATE t0 SET b = 'v4'")
 
     assert play(script, "upgrade").findings == []
+
+
+@pytest.mark.slow
+def test_wait_covers_a_repair_that_needs_the_watermark_of_the_deleter(monkeypatch):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, c, "sync", "cut")
+        await mesh.execute(a, "DELETE FROM t0")
+        await mesh.execute(c, "INSERT INTO t1 (tag, r1) VALUES ('v2', 1)")
+        monkeypatch.setattr(inbox, "apply_relay_watermarks_untrusted", lambda *_: False)
+        await mesh.connect(mesh.members)
+        await asyncio.sleep(5)
+        assert "deleted parent" in (await c.node.wait(timeout_s=1)).reason
+        monkeypatch.setattr(working_copy, "QUIET_WATERMARKS_MS", 0)  # as if the watermark were overdue
+        assert "deleted parent" not in (await c.node.wait(timeout_s=1)).reason
+        monkeypatch.undo()
+        await b.stop()  # watermarks are reported again on the next connection
+        await act(mesh, c, "sync")
+        assert [row["tag"] for row in mesh.rows(a)["t1"]] == ["v2"]
+
+    assert play(script, "relay", devices=3).findings == []

@@ -40,6 +40,7 @@ from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
+from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -67,6 +68,7 @@ class Plan(msgspec.Struct):
     more: bool = False  # further rows are ready
     delayed: bool = False  # other rows wait for the rest of a changeset
     awaits_repair: bool = False  # this device has a row to repair, and cannot do it yet
+    awaited_deletes: set[Rank] = set()  # deletes that it will undo once their authors' watermarks cover them
     unmigrated: set[int] = set()  # tables with rows that wait until the file is migrated
     awaited: set[str] = set()  # the missing tables for which other rows wait
     hidden: list[RowId] = []  # the rows that it hides, and that were not hidden before
@@ -100,6 +102,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         more=batch.more,
         delayed=batch.delayed,
         awaits_repair=bool(repairs.postponed),
+        awaited_deletes=repairs.awaited_deletes,
         unmigrated=incoming.unmigrated,
         awaited=tables.awaited,
         moved=repairs.moved,

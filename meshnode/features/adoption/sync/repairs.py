@@ -72,6 +72,7 @@ class Repairs:
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
     ) -> None:
         self.postponed: set[RowId] = set()  # the rows whose repair is this device's task, but must wait
+        self.awaited_deletes: set[Rank] = set()  # deletes to undo once their authors' watermarks cover them
         self.moved: list[RowId] = []  # the rows that have lost their keys
         self._workspace = workspace
         self._before = before
@@ -365,6 +366,8 @@ class Repairs:
             tx, (table_no, delete) = self._workspace.tx, cause
             received = watermarks.load(tx, context.sites.number(tx, delete[SITE_OF_RANK]), table_no)
             ready = received is not None and received.reached >= hlc_of_rank(delete)
+            if not ready:
+                self.awaited_deletes.add(delete)
         if not ready:
             self.postponed.add(row)
         return ready
