@@ -85,8 +85,8 @@ def clock_groups(states: Sequence[bytes]) -> list[tuple[Rank | None, list[tuple[
     return _decode_all(_ARRAY_32 + len(states).to_bytes(4, "big") + b"".join(states))
 
 
-class RowFold:
-    """Folds events into one row's state and tracks what changed."""
+class RowMerge:
+    """Merges events into one row's state and tracks what changed."""
 
     __slots__ = ("_upsert_before", "cleared", "existed", "state", "tombstone_before", "tombstone_moved", "values")
 
@@ -97,9 +97,9 @@ class RowFold:
         self.tombstone_before = self.state.tombstone
         self.tombstone_moved = False
         self.values: dict[str, Cell] = {}
-        """The winning values from the folded events, by column."""
+        """The winning values from the merged events, by column."""
         self.cleared = _NO_COLUMNS
-        """The columns that a folded delete cleared."""
+        """The columns that a merged delete cleared."""
 
     def upsert(self, rank: Rank, columns: Mapping[str, Cell]) -> None:
         """Apply each column whose current rank is lower. The table must accept all of `columns`."""
@@ -146,9 +146,9 @@ class RowFold:
         return self.tombstone_before is not None and not self.existed and self.state.exists
 
 
-def fold(state: RowState | None, events: Iterable[tuple[Rank, Mapping[str, Any] | None]]) -> RowFold:
-    """Fold `(rank, columns or None for a delete)` in any order."""
-    result = RowFold(state)
+def merge_events(state: RowState | None, events: Iterable[tuple[Rank, Mapping[str, Any] | None]]) -> RowMerge:
+    """Merge `(rank, columns or None for a delete)` in any order."""
+    result = RowMerge(state)
     for rank, columns in events:
         if columns is None:
             result.delete(rank)

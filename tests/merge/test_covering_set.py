@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshnode.merge.covering_set import CoveringSet
-from meshnode.merge.rows import RowFold
+from meshnode.merge.rows import RowMerge
 from meshnode.store.tables.affinity import acceptance, strict_accepts
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,7 @@ def needed(events: Mapping[int, dict[str, Any] | None]) -> dict[int, dict[str, A
 
 def folded(events: Mapping[int, dict[str, Any] | None], types: Mapping[str, str], horizon: int) -> tuple[Any, ...]:
     """Return the state and values for a table with these column types. "" is an ordinary column."""
-    fold = RowFold(None)
+    fold = RowMerge(None)
     for number, columns in events.items():
         if number < horizon:
             continue

@@ -11,7 +11,7 @@ from hypothesis import given
 from support.laws import cases, numbers, pick
 from support.reference import Cells, Fact, rows_of
 
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.hlc import Hlc, rank_bytes
 
 pytestmark = pytest.mark.slow
@@ -73,7 +73,7 @@ def test_fold_matches_the_reference_model(drawn: list[int]) -> None:
     for start in range(0, len(delivered), size):
         upto = delivered[: start + size]
         existed, deleted = (False, False) if state is None else (state.exists, state.tombstone is not None)
-        batch = fold(state, [(rank(fact), fact.columns) for fact in delivered[start : start + size]])
+        batch = merge_events(state, [(rank(fact), fact.columns) for fact in delivered[start : start + size]])
         assert batch.resurrected == (deleted and not existed and batch.state.exists)
         values = {**values, **batch.values}
         state = RowState.unpack(batch.state.pack())

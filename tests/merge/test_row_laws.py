@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.hlc import Hlc, rank_bytes
 
 COLUMNS = ("a", "b", "c", "")
@@ -48,7 +48,7 @@ def test_order_batching_and_duplicates_do_not_affect_state(events: Events, data:
     shown: dict[str, Any] = {}
     for start, end in zip([0, *cuts], [*cuts, len(delivered)], strict=True):
         before = None if state is None else state.pack()
-        result = fold(None if before is None else RowState.unpack(before), delivered[start:end])
+        result = merge_events(None if before is None else RowState.unpack(before), delivered[start:end])
         if result.touched or before is None:
             state = result.state
         else:
@@ -69,7 +69,7 @@ def test_order_batching_and_duplicates_do_not_affect_state(events: Events, data:
 @settings(deadline=None)
 @given(histories, ranks, st.dictionaries(st.sampled_from(COLUMNS), st.integers()))
 def test_a_resurrection_is_reported_once(events: Events, rank: bytes, columns: dict[str, Any]) -> None:
-    before = fold(None, events).state
-    after = fold(RowState.unpack(before.pack()), [(rank, columns)])
+    before = merge_events(None, events).state
+    after = merge_events(RowState.unpack(before.pack()), [(rank, columns)])
     gone = not before.exists and before.tombstone is not None
     assert after.resurrected == (gone and rank > (before.tombstone or b""))

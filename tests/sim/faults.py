@@ -16,7 +16,7 @@ from meshnode.engine.conflicts.causality import Concurrency
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import inbox
 from meshnode.engine.delivery.staging import FrameStager
-from meshnode.merge.rows import RowFold
+from meshnode.merge.rows import RowMerge
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
 from meshnode.store.delivery import frontier, inbound
@@ -107,22 +107,22 @@ def log_positions_reused() -> Iterator[None]:
 @contextmanager
 def no_tombstone_clock() -> Iterator[None]:
     """A delete clears the row but leaves no tombstone."""
-    delete = RowFold.delete
+    delete = RowMerge.delete
 
-    def clear(self: RowFold, rank: Rank) -> None:
+    def clear(self: RowMerge, rank: Rank) -> None:
         delete(self, rank)
         self.state.tombstone = None
 
-    with patch.object(RowFold, "delete", clear):
+    with patch.object(RowMerge, "delete", clear):
         yield
 
 
 @contextmanager
 def arrival_breaks_ties() -> Iterator[None]:
     """Arrival order breaks ties between events with the same clock."""
-    upsert = RowFold.upsert
+    upsert = RowMerge.upsert
 
-    def let_the_later_win(self: RowFold, rank: Rank, columns: Mapping[str, Scalar]) -> None:
+    def let_the_later_win(self: RowMerge, rank: Rank, columns: Mapping[str, Scalar]) -> None:
         ranks = self.state.columns
         for name in columns:
             won = ranks.get(name)
@@ -130,7 +130,7 @@ def arrival_breaks_ties() -> Iterator[None]:
                 del ranks[name]
         upsert(self, rank, columns)
 
-    with patch.object(RowFold, "upsert", let_the_later_win):
+    with patch.object(RowMerge, "upsert", let_the_later_win):
         yield
 
 

@@ -42,7 +42,7 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.merge.edits import latest_edits
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model import ancestry
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Claim, Claims, Ranges, reading_of
 from meshnode.model.conflict import SITE_OF_RANK, same_value
@@ -135,7 +135,8 @@ class AncestryWriter:
         self, entry: TableEntry, table: ReplicatedTable, earlier: Sequence[Event], change: LocalChange
     ) -> bytes | None:
         """Return the ancestry cell of an upsert that follows the `earlier` events, to reconstruct a damaged event."""
-        state = fold(None, ((each.rank, each.columns and table.accepted(each.columns)) for each in earlier)).state
+        accepted = ((each.rank, each.columns and table.accepted(each.columns)) for each in earlier)
+        state = merge_events(None, accepted).state
         ranks = {each.rank for each in earlier}
         row = _Row(entry, table, self._reader(table), encode_key(change.key), state, ranks, {})
         return next(self._rewrite(row, change)).ancestry

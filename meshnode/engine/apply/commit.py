@@ -33,7 +33,7 @@ from meshnode.engine.core.signature_verification import (
     VerifiedEvent,
     verify_untrusted,
 )
-from meshnode.merge.rows import fold
+from meshnode.merge.rows import merge_events
 from meshnode.model.changeset import Mark, mark_of, state_mark
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
@@ -223,7 +223,7 @@ class IngestBatch:
             return [mark, state_mark(self._peer)]
         if self._stage is Stage.HISTORY and mark is not None:
             state = row_states.get(self._tx, table_no, event.key_bytes)
-            if not fold(state, [(event.rank, event.columns)]).touched:
+            if not merge_events(state, [(event.rank, event.columns)]).touched:
                 return []  # it changes nothing, so its row need not wait for the rest
         return [mark]
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from meshnode.engine.core.context import Context
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.blobs import LargeValue
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
@@ -65,7 +65,7 @@ def _load(context: Context, tx: Tx, table: ReplicatedTable, ranks: list[Rank]) -
 def _missing_blob(tx: Tx, table: ReplicatedTable, state: RowState | None, ranked: Ranked) -> int | None:
     """Return the number of a blob that the merged row needs and the store lacks, or None."""
     writes = ((rank, None if event.columns is None else table.accepted(event.columns)) for rank, event in ranked)
-    for value in fold(state, writes).values.values():
+    for value in merge_events(state, writes).values.values():
         if type(value) is LargeValue and not content.has(tx, value.blob):
             return content.expect(tx, value.blob)
     return None

@@ -1,10 +1,10 @@
-"""Fold a batch's applied events into row states, table rows and change feed entries (SSP/1 §13).
+"""Merge a batch's applied events into row states, table rows and change feed entries (SSP/1 §13).
 
 Each affected row is loaded once and written once, however many events touch it. For each table:
 
 1. Set aside the rows that wait for a large value.
 2. Load the row states, and derive conflicts while those still name the earlier winners.
-3. Fold the events into the states (`merge/rows.py`).
+3. Merge the events into the states (`merge/rows.py`).
 4. Read the values that are about to be overwritten, for the change feed.
 5. Write the table and the states.
 
@@ -27,7 +27,7 @@ from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.conflicts.row_detection import Applied
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
@@ -118,16 +118,16 @@ class Materializer:
         changing: list[tuple[MergedRow, RowState]] = []  # visible rows that change, with their previous state
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
-            fold = self._merge_events(destination, before and before.copy(), ranked)
+            merge = self._merge_events(destination, before and before.copy(), ranked)
             if before and detector and detector.may_conflict(destination.no, key_bytes, before, ranked):
                 detector.add(entry, key_bytes, before, _conflict_candidates(destination, ranked))
-            if fold.touched or reason is not None:  # a withheld row is retried even if its state is unchanged
+            if merge.touched or reason is not None:  # a withheld row is retried even if its state is unchanged
                 key = ranked[0][1].key or {}
-                write = MergedRow(key_bytes, tuple(map(key.get, names)), fold, reason)
+                write = MergedRow(key_bytes, tuple(map(key.get, names)), merge, reason)
                 writes.append(write)
-                if before and write.shown and fold.changed:
+                if before and write.shown and merge.changed:
                     changing.append((write, before))
-            elif fold.state.exists and fold.state.tombstone is not None:
+            elif merge.state.exists and merge.state.tombstone is not None:
                 # Even a write that has lost can show that the row was inserted again (`whole_rows.py`).
                 pending_rows.add(self._tx, [(destination.no, key_bytes)])
         old = {} if self._states_only else self._old_values(destination, changing)
@@ -154,11 +154,11 @@ class Materializer:
                 key: Any = cbor.decode_untrusted(key_bytes)
                 if destination.resolves(key):  # otherwise it belongs to a former primary key
                     names = [column.name for column in destination.key]
-                    writes.append(MergedRow(key_bytes, tuple([key[name] for name in names]), RowFold(state), reason))
+                    writes.append(MergedRow(key_bytes, tuple([key[name] for name in names]), RowMerge(state), reason))
             self._write_rows(destination, writes, stored)
             for write in writes:
-                if write.reason is None and write.fold.state.exists:
-                    self._note_change(changes.SHOW, entry, destination, write, write.fold.state.upsert or b"", {})
+                if write.reason is None and write.merge.state.exists:
+                    self._note_change(changes.SHOW, entry, destination, write, write.merge.state.upsert or b"", {})
             changes.append(self._tx, self._changes)  # flush each page, since full rows can be large
             self._changes = []
 
@@ -170,7 +170,7 @@ class Materializer:
         if not self._states_only:
             TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
         written = {each.key_bytes for each in writes}
-        rows = [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes]
+        rows = [(destination.no, each.key_bytes, each.merge.state.pack(), each.reason) for each in writes]
         row_states.replace(self._tx, destination.no, [packed for key, packed, _ in stored if key in written], rows)
         any_shown_again = False
         for each in writes:
@@ -181,19 +181,19 @@ class Materializer:
         if any_shown_again and not row_states.any_withheld(self._tx, destination.no):
             notices.end(self._tx, "withheld", table=destination.text)
 
-    def _merge_events(self, destination: ReplicatedTable, state: RowState | None, ranked: Ranked) -> RowFold:
+    def _merge_events(self, destination: ReplicatedTable, state: RowState | None, ranked: Ranked) -> RowMerge:
         """Apply a row's events to its state, leaving out the columns that the table does not accept."""
-        fold = RowFold(state)
+        merge = RowMerge(state)
         for rank, event in ranked:
             columns = event.columns
             if columns is None:
-                fold.delete(rank)
+                merge.delete(rank)
                 continue
             accepted = destination.accepted(columns)
             if accepted is not columns:
                 self._count_ignored(destination, event, accepted)
-            fold.upsert(rank, accepted)
-        return fold
+            merge.upsert(rank, accepted)
+        return merge
 
     def _count_ignored(self, destination: ReplicatedTable, event: Event, accepted: Mapping[str, Cell]) -> None:
         """Count the event's columns that the table does not take, for the `schema-drift` notice."""
@@ -223,10 +223,10 @@ class Materializer:
     ) -> None:
         """Queue a change feed entry for each visibly changed row, and report withheld and resurrected rows."""
         for write in writes:
-            fold = write.fold
+            merge = write.merge
             if write.reason is not None:
                 self._note_withheld(entry, write)
-            if fold.resurrected:
+            if merge.resurrected:
                 self._note_resurrected(entry, write)
             op = _operation(write)
             if op is not None:
@@ -251,7 +251,7 @@ class Materializer:
         if op not in changes.HIDES:
             values = _changed_values(write, destination)
             cleared = _cleared(op, write, destination)
-            partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.fold.state))
+            partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.merge.state))
             if not old.keys() <= values.keys():
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
         # If one logged event has exactly these values, refer to it instead of storing them twice.
@@ -277,7 +277,7 @@ class Materializer:
         self._context.record_notice(
             self._tx, "resurrected", None, f"{row} was deleted, then recreated by a later write", table=entry.text
         )
-        if _may_be_partial(entry, write.fold.state):
+        if _may_be_partial(entry, write.merge.state):
             sample = f"{row} was recreated and may lack values from before the horizon {clock_text(entry.horizon)}"
             self._context.record_notice(self._tx, "partial", None, sample, table=entry.text)
 
@@ -305,21 +305,21 @@ def _key_text(write: MergedRow) -> str:
 
 def _operation(write: MergedRow) -> str | None:
     """Return the change that a reader of the table would observe, or None if there is none."""
-    fold = write.fold
-    if not fold.state.exists:
+    merge = write.merge
+    if not merge.state.exists:
         return changes.DELETE if write.shown else None
     if write.reason is not None:
         return changes.WITHHOLD if write.shown else None
-    if fold.resurrected:
+    if merge.resurrected:
         return changes.RESURRECT
-    if fold.existed and write.reason_before is not None:
+    if merge.existed and write.reason_before is not None:
         return changes.SHOW
-    return changes.UPSERT if fold.changed else None
+    return changes.UPSERT if merge.changed else None
 
 
 def _changed_values(write: MergedRow, destination: ReplicatedTable) -> dict[str, Cell]:
     """Return the changed columns, or all columns if the row was not in the table."""
-    values = write.fold.values
+    values = write.merge.values
     # For a row that returns, the other values were `recalled` from the log, or are `lost` with their events.
     if not write.recalled and not write.lost:
         return values
@@ -329,13 +329,13 @@ def _changed_values(write: MergedRow, destination: ReplicatedTable) -> dict[str,
 
 def _cleared(op: str, write: MergedRow, destination: ReplicatedTable) -> list[str]:
     """Return the newly cleared columns. A row's first delete also clears those that were never written."""
-    fold = write.fold
+    merge = write.merge
     if op in _FULL_ROW:
-        return fold.state.cleared(destination.columns)
-    if not fold.tombstone_moved:
+        return merge.state.cleared(destination.columns)
+    if not merge.tombstone_moved:
         return []
-    cleared = fold.state.cleared(destination.columns)
-    return cleared if fold.tombstone_before is None else [name for name in cleared if name in fold.cleared]
+    cleared = merge.state.cleared(destination.columns)
+    return cleared if merge.tombstone_before is None else [name for name in cleared if name in merge.cleared]
 
 
 def _may_be_partial(entry: TableEntry, state: RowState) -> bool:

@@ -1,7 +1,7 @@
 """Recompute rows from the retained log (SSP/1 §13.4, profile §5, §9).
 
 A rebuild runs in bounded steps, interleaved with other work. Each row keeps its values until one step writes all its
-cells together. Events that arrive meanwhile are folded in before any further row is written. After a restart, the
+cells together. Events that arrive meanwhile are merged in before any further row is written. After a restart, the
 remaining work starts over.
 
 A table's *horizon* is the clock below which its events may have been evicted. A *purge* removes revoked events.
@@ -17,7 +17,7 @@ from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.blobs import blob_of, reference_in
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
@@ -44,7 +44,7 @@ class Rebuild:
     """A rebuild of one table. Call `step` in separate transactions until it returns False; discard it on a rollback.
 
     There are three passes. The first selects rows with `choice`, unless `keys` lists them; with neither, every row in
-    the table or the log is selected. The second folds the log's events by row. The third writes the rows in key order.
+    the table or the log is selected. The second merges the log's events by row. The third writes the rows in key order.
 
     Held events and events below the horizon are never used, and cells below the horizon keep their values. A row that
     loses a winning event is reported as partial if the horizon may hide the previous value.
@@ -72,15 +72,15 @@ class Rebuild:
         self._choice = choice
         self._former_horizon = former_horizon  # the log may lack the events of cells below it
         self._selects_all = choice is None and keys is None
-        self._folds = RebuildBuffer("whole" if self._selects_all else "chosen" if keys is None else "named")
-        self._folds.create(tx)
+        self._buffer = RebuildBuffer("whole" if self._selects_all else "chosen" if keys is None else "named")
+        self._buffer.create(tx)
         self._selected_to: bytes | None = after  # the last key scanned; None once selection is done
         self._has_rows = self._selects_all  # whether there is any row to recompute
         if keys is not None:
-            self._folds.expect(tx, keys)
+            self._buffer.expect(tx, keys)
             self._selected_to = None
             self._has_rows = True
-        self._folded_to = 0  # the last log position folded
+        self._merged_to = 0  # the last log position merged
 
     def fits(self, entry: TableEntry, destination: ReplicatedTable) -> bool:
         """Return whether the rebuild is still valid: the table, its horizon and the membership are unchanged."""
@@ -94,37 +94,37 @@ class Rebuild:
             self._select_rows(tx, self._selected_to)
             more = self._selected_to is not None or self._has_rows
         else:
-            if self._folded_to < newest:
-                self._fold_log_page(tx, newest)
-            more = self._folded_to < newest or self._write_rows(tx)
+            if self._merged_to < newest:
+                self._merge_log_page(tx, newest)
+            more = self._merged_to < newest or self._write_rows(tx)
         if not more:
-            self._folds.drop(tx)
+            self._buffer.drop(tx)
         return more
 
     def _select_rows(self, tx: Tx, after: bytes) -> None:
         """First pass: select rows from the next page of row states."""
         page = row_states.page(tx, self._destination.no, after, ROWS_LOOKED_AT)
         keys = [key for key, state, _ in page if self._choice is None or self._choice(key, state)]
-        self._folds.expect(tx, keys)
+        self._buffer.expect(tx, keys)
         self._has_rows = self._has_rows or bool(keys)
         self._selected_to = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
 
-    def _fold_log_page(self, tx: Tx, newest: int) -> None:
-        """Fold the next page of the table's events, skipping those that are held or below the horizon."""
-        top = min(self._folded_to + POSITIONS_PER_STEP, newest)
-        found, self._folded_to = event_log.read_table_up(tx, self._destination.no, self._folded_to, top, BYTES_PER_STEP)
+    def _merge_log_page(self, tx: Tx, newest: int) -> None:
+        """Merge the next page of the table's events, skipping those that are held or below the horizon."""
+        top = min(self._merged_to + POSITIONS_PER_STEP, newest)
+        found, self._merged_to = event_log.read_table_up(tx, self._destination.no, self._merged_to, top, BYTES_PER_STEP)
         events: dict[bytes, list[Event]] = {}
         for event in (event_log.parse(each.event) for each in found):
             if self._is_usable(event) and event.key_bytes > self.after:
                 events.setdefault(event.key_bytes, []).append(event)
         for key_bytes, row_events in events.items():  # one row in memory at a time: its values may be large
-            fold = self._folds.find(tx, key_bytes)
-            if fold is None and not self._selects_all:
+            merge = self._buffer.find(tx, key_bytes)
+            if merge is None and not self._selects_all:
                 continue
-            fold = fold or RowFold(None)
+            merge = merge or RowMerge(None)
             for event in row_events:
-                _fold_event(fold, self._destination, event)
-            self._folds.save(tx, key_bytes, fold)
+                _merge_event(merge, self._destination, event)
+            self._buffer.save(tx, key_bytes, merge)
 
     def _is_usable(self, event: Event) -> bool:
         """Return whether an event may feed a row: it is above the horizon, fits the table's key and is not revoked."""
@@ -134,7 +134,7 @@ class Rebuild:
 
     def _write_rows(self, tx: Tx) -> bool:
         """Third pass: write the next page of rows, and derive their conflicts. Return False if none was left."""
-        page = self._folds.page(tx, self.after, BATCH_EVENTS, BYTES_PER_STEP)
+        page = self._buffer.page(tx, self.after, BATCH_EVENTS, BYTES_PER_STEP)
         if not page:
             return False
         before = row_states.load(tx, self._destination.no, [key_bytes for key_bytes, _ in page])
@@ -143,9 +143,9 @@ class Rebuild:
             key = key_values(self._destination, key_bytes)
             if key is not None:
                 state, reason = before.get(key_bytes, (None, None))
-                fold = self._with_kept_state(tx, state, from_log)
-                self._index_blobs(tx, key_bytes, fold)
-                updates.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
+                merge = self._with_kept_state(tx, state, from_log)
+                self._index_blobs(tx, key_bytes, merge)
+                updates.append(RowUpdate(key_bytes, key, state, reason, merge.state, merge.values))
                 _note_partial(self._context, tx, self._entry, self._destination, updates[-1])
         self.rewritten += self._rematerializer(tx).write(updates)
         states = {each.key_bytes: each.after for each in updates if not self._selects_all or each.after != each.before}
@@ -153,9 +153,9 @@ class Rebuild:
         self.after = page[-1][0]
         return True
 
-    def _index_blobs(self, tx: Tx, key_bytes: bytes, fold: RowFold) -> None:
+    def _index_blobs(self, tx: Tx, key_bytes: bytes, merge: RowMerge) -> None:
         """Index the row's blobs again. Compaction lets go of a replaced one, which a purge can make current."""
-        current = {blob_of(found) for found in map(reference_in, fold.values.values()) if found is not None}
+        current = {blob_of(found) for found in map(reference_in, merge.values.values()) if found is not None}
         if not current:
             return
         for position, event in event_log.of_row(tx, self._destination.no, key_bytes, annotations=True):
@@ -171,17 +171,17 @@ class Rebuild:
         """Return the part of a row state to keep as it is, because the log may lack its events."""
         return frozen_state(state, max(self._entry.horizon, self._former_horizon), self._context.membership)
 
-    def _with_kept_state(self, tx: Tx, state: RowState | None, from_log: RowFold) -> RowFold:
-        """Merge the state folded from the log into the kept part of the stored state."""
-        fold = RowFold(None if state is None else self._kept_state(tx, state))
+    def _with_kept_state(self, tx: Tx, state: RowState | None, from_log: RowMerge) -> RowMerge:
+        """Merge the state computed from the log into the kept part of the stored state."""
+        merge = RowMerge(None if state is None else self._kept_state(tx, state))
         found = from_log.state
         if found.tombstone is not None:
-            fold.delete(found.tombstone)
+            merge.delete(found.tombstone)
         if found.upsert is not None:
-            fold.upsert(found.upsert, {})
+            merge.upsert(found.upsert, {})
         for name, rank in found.columns.items():
-            fold.upsert(rank, {name: from_log.values[name]})
-        return fold
+            merge.upsert(rank, {name: from_log.values[name]})
+        return merge
 
 
 def abandon(context: Context, tx: Tx) -> None:
@@ -197,7 +197,7 @@ def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
     gaps.note_former_horizon(tx, number, entry.horizon)
     context.tables.set_horizon(tx, entry, ZERO)
     pending_evictions.finish(tx, number)
-    shapes.refold_later(tx, number, context.next_position)
+    shapes.replay_later(tx, number, context.next_position)
     context.pending.schema_update = True
 
 
@@ -224,11 +224,11 @@ def partial_state(state: RowState, keep: Callable[[Rank], bool]) -> RowState:
     return RowState(tombstone if tombstone is not None and keep(tombstone) else None, upsert, columns)
 
 
-def _fold_event(fold: RowFold, destination: ReplicatedTable, event: Event) -> None:
+def _merge_event(merge: RowMerge, destination: ReplicatedTable, event: Event) -> None:
     if event.columns is None:
-        fold.delete(event.rank)
+        merge.delete(event.rank)
     else:
-        fold.upsert(event.rank, destination.accepted(event.columns))
+        merge.upsert(event.rank, destination.accepted(event.columns))
 
 
 def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...] | None:

@@ -8,7 +8,7 @@ the table is trusted if its rank is unchanged, unless it is *suspect*: NULL or t
 dropping and adding the column leaves behind. Values below the horizon are kept as the table has them, because their
 events may be gone.
 
-A row is *shown* as the table has it now. A *fold* is a row's state and values, in the form that `TableWriter` takes.
+A row is *shown* as the table has it now. `TableWriter` takes a row's state and values as a `RowMerge`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgspec
 
 from meshnode.engine.apply.materialize import report_lost_row
 from meshnode.engine.core.context import Context
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
@@ -129,12 +129,12 @@ class Rematerializer:
         writes: list[MergedRow] = []
         for update in updates:
             shown = self.shown(update.key)
-            fold = self._row_to_write(update, shown)
-            if fold is not None:
+            merge = self._row_to_write(update, shown)
+            if merge is not None:
                 # The writer rewrites a previously withheld row in full, so present every row as one.
                 reason_before = _REBUILT if update.reason is None else update.reason
-                lost = self._null_lost_columns(update, fold)
-                writes.append(MergedRow(update.key_bytes, update.key, fold, reason_before, lost=lost))
+                lost = self._null_lost_columns(update, merge)
+                writes.append(MergedRow(update.key_bytes, update.key, merge, reason_before, lost=lost))
                 to_report.append((update, writes[-1], shown))
             elif update.after != update.before:
                 # Only the state differs, but the change feed distinguishes a NULL left by a delete from an unset cell.
@@ -163,7 +163,7 @@ class Rematerializer:
 
     # --- Comparison
 
-    def _row_to_write(self, update: RowUpdate, shown: Shown | None) -> RowFold | None:
+    def _row_to_write(self, update: RowUpdate, shown: Shown | None) -> RowMerge | None:
         """Return the full row to write, or None if the table already matches."""
         after = update.after
         if not after.exists:  # delete it if the table has it, or it is marked as withheld
@@ -188,18 +188,18 @@ class Rematerializer:
         values.update(lookup_values(self._tx, self._context.sites, from_log))
         return self._as_full_write(update, values)
 
-    def _as_full_write(self, update: RowUpdate, values: dict[str, Cell]) -> RowFold:
+    def _as_full_write(self, update: RowUpdate, values: dict[str, Cell]) -> RowMerge:
         """Present a target state to the table writer as if a delete had come first, so that other cells are cleared."""
-        fold = RowFold(update.after)
-        fold.existed = update.before is not None and update.before.exists
-        fold.tombstone_moved = True
-        fold.values = values
-        return fold
+        merge = RowMerge(update.after)
+        merge.existed = update.before is not None and update.before.exists
+        merge.tombstone_moved = True
+        merge.values = values
+        return merge
 
-    def _null_lost_columns(self, update: RowUpdate, fold: RowFold) -> tuple[str, ...]:
+    def _null_lost_columns(self, update: RowUpdate, merge: RowMerge) -> tuple[str, ...]:
         """Set columns whose winning event is gone to NULL, and return their names."""
-        lost = tuple(name for name in update.after.columns if name in self._table.columns and name not in fold.values)
-        fold.values = {**dict.fromkeys(update.after.columns), **fold.values}
+        lost = tuple(name for name in update.after.columns if name in self._table.columns and name not in merge.values)
+        merge.values = {**dict.fromkeys(update.after.columns), **merge.values}
         return lost
 
     def _matches_table(self, update: RowUpdate, shown: Shown) -> bool:
@@ -237,7 +237,7 @@ class Rematerializer:
 
     def _feed_entry(self, update: RowUpdate, write: MergedRow, shown: Shown | None) -> changes.ChangeRow | None:
         """Return a row's change feed entry, or None if readers see no difference. Report withheld or partial rows."""
-        was_visible = write.fold.existed and update.reason is None
+        was_visible = write.merge.existed and update.reason is None
         if write.reason is not None:
             sample = f"row {key_text(update.key)} is withheld: {withholding.describe(write.reason)}"
             self._context.record_notice(self._tx, "withheld", None, sample, table=self._entry.text)
@@ -276,7 +276,7 @@ class Rematerializer:
             return changes.PURGED
         if not update.after.exists:
             return changes.DELETE
-        return changes.SHOW if update.reason is not None and write.fold.existed else changes.UPSERT
+        return changes.SHOW if update.reason is not None and write.merge.existed else changes.UPSERT
 
     def _with_columns(
         self, change: RowEffect, update: RowUpdate, write: MergedRow, before: RowState, shown: Shown
@@ -285,7 +285,7 @@ class Rematerializer:
         known = self._table.columns
         values = {
             name: value
-            for name, value in write.fold.values.items()
+            for name, value in write.merge.values.items()
             if name in known and not (name in shown and _stores_as(known[name], value, shown[name][0]))
         }
         were_cleared, were_unmaterialized = set(before.cleared(known)), set(before.unmaterialized(known))

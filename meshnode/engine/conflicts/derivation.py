@@ -35,7 +35,7 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import HEADS_PER_ROW
 from meshnode.merge.heads import KEY_ONLY, Clash, RowHeads
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.ancestry import Claims
 from meshnode.model.conflict import Side, Status, conflict_id
 from meshnode.model.event import Event
@@ -176,7 +176,7 @@ class Derivation:
     def _derive(self, key: bytes, before: RowState, saved_ranks: set[Rank] | None, new: Sequence[Event]) -> None:
         """Compute a row's conflicts and store all that follows. Without `new` events, read its whole history."""
         accepted = [(each.rank, each.columns and self._table.accepted(each.columns)) for each in new]
-        state = fold(before.copy(), accepted).state
+        state = merge_events(before.copy(), accepted).state
         # The state names no winner for a column that the table lacks, and an annotation may change what a delete means.
         are_upserts = new and all(each.columns and each.columns.keys() <= self._table.columns.keys() for each in new)
         try:

@@ -23,7 +23,7 @@ from meshnode.engine.conflicts.causality import Concurrency
 from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
 from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, Status, WrittenValue, has_reference, same_value
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
@@ -86,7 +86,7 @@ class RowConflicts:
         self._tx = tx
         self._entry = entry
         self._key_bytes = key_bytes
-        self._fold = RowFold(before)
+        self._merge = RowMerge(before)
         self._evidence = evidence
         self._own = context.site
         self._local = local
@@ -97,22 +97,22 @@ class RowConflicts:
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
     def add_event(self, rank: Rank, columns: Columns | None) -> None:
-        """Check the next event against the row, then fold it in."""
+        """Check the next event against the row, then merge it in."""
         open_before = self._affected_pairs(columns)
         if rank[SITE_OF_RANK] != self._own:
             self._detect(rank, columns)
         for pair in open_before:
             self._update(pair, rank, columns)
         if columns is None:
-            self._fold.delete(rank)
+            self._merge.delete(rank)
         else:
-            self._fold.upsert(rank, columns)
+            self._merge.upsert(rank, columns)
 
     # --- New conflicts
 
     def _detect(self, rank: Rank, columns: Columns | None) -> None:
         """Compare a remote event with the cells, or the delete, that this device's writes have won in the row."""
-        state = self._fold.state
+        state = self._merge.state
         own = {name: our_rank for name, our_rank in state.columns.items() if our_rank[SITE_OF_RANK] == self._own}
         if columns is None:
             self._detect_delete(own, rank)
@@ -129,7 +129,7 @@ class RowConflicts:
 
     def _detect_delete(self, own: Mapping[str, Rank], rank: Rank) -> None:
         """Compare a remote delete with our newest write to the row."""
-        upsert = self._fold.state.upsert
+        upsert = self._merge.state.upsert
         ranks = list(own.values())
         if upsert is not None and upsert[SITE_OF_RANK] == self._own:  # it may have set no column
             ranks.append(upsert)

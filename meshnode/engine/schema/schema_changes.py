@@ -5,7 +5,7 @@ compares row states with the table, restores missing rows from the log and disca
 second fills new columns, or all columns after a primary key change, from the log. It reads the newest events first, so
 most rows are written once, and resends events whose keys only now resolve.
 
-Both passes can be interrupted: new events fold into the same states, and folding is idempotent.
+Both passes can be interrupted: new events merge into the same states, and merging is idempotent.
 """
 
 from __future__ import annotations
@@ -119,15 +119,15 @@ def _schedule_update(
         return
     to_refill = [] if stored is None else shapes.changed_columns(stored, shape)  # None for all
     shapes.forget_ignored(tx, destination.no, to_refill)
-    whole, refold = (progress.whole, progress.refold) if progress is not None else (False, False)
+    whole, replay = (progress.whole, progress.replay) if progress is not None else (False, False)
     if stored is not None and (new_aliases := dict(set(shape.aliases) - set(stored.aliases))):
         shapes.forget_ignored(tx, destination.no, list(new_aliases))
-        refold = True  # events under these names may have been ignored
+        replay = True  # events under these names may have been ignored
     if progress is not None and to_refill is not None:  # merge with the pending update's remaining columns
         to_refill = None if progress.names is None else sorted({*to_refill, *progress.names} & shape.columns.keys())
     if stored != shape:
         shapes.write_shape(tx, destination.no, shape)
-    shapes.write_progress(tx, destination.no, RebuildProgress(to_refill, b"", context.next_position, whole, refold))
+    shapes.write_progress(tx, destination.no, RebuildProgress(to_refill, b"", context.next_position, whole, replay))
 
 
 def _step_rebuild(
@@ -173,7 +173,7 @@ def _step_rows(
     row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (profile §5)
     if len(page) == BATCH_EVENTS:
         return progress._replace(after=page[-1][0])
-    if progress.names == [] and not progress.refold:  # no column needs the second pass
+    if progress.names == [] and not progress.replay:  # no column needs the second pass
         return None
     return progress._replace(after=None, top=context.next_position)
 
@@ -217,7 +217,7 @@ def _step_log(
     """Replay the next page of the log, going backwards, into new columns. Return None at its beginning."""
     bottom = max(progress.top - POSITIONS_PER_STEP, 0)
     found, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_PER_STEP)
-    names = None if progress.names is None or progress.refold else frozenset(progress.names)  # None for all columns
+    names = None if progress.names is None or progress.replay else frozenset(progress.names)  # None for all columns
     materializer = Materializer(context, tx, replay=True)
     resolved = []
     for each in found:

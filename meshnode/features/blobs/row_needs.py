@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import cached_property
 
-from meshnode.merge.rows import fold
+from meshnode.merge.rows import merge_events
 from meshnode.model.blobs import Blob, blobs_in
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.blobs.content import StoredBlob
@@ -56,6 +56,6 @@ class RowNeeds:
             state = row_states.get(tx, *row)
             current = lookup_values(tx, sites, state.columns if state else {})
             events = waiting_events(tx, sites, *row)
-            waiting = fold(None, ((event.rank, event.columns) for event in events)).values
+            waiting = merge_events(None, ((event.rank, event.columns) for event in events)).values
             self._values[row] = blobs_in([*current.values(), *waiting.values()])
         return self._values[row]

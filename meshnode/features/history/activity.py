@@ -13,7 +13,7 @@ from meshnode.features.history.completeness import file_warnings
 from meshnode.features.history.merged_cells import MergedCells
 from meshnode.features.history.table_history import TableHistory, usable_tables
 from meshnode.features.history.transactions import LoggedTransaction
-from meshnode.merge.rows import fold
+from meshnode.merge.rows import merge_events
 from meshnode.model.conflict import same_value
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name
@@ -71,8 +71,8 @@ class _Describer:
         if all(self._merged(table_no).written_back([event]) for event in in_transaction):
             return
         earlier_writes = [(event.rank, history.cells(event)) for event in events if event.rank < in_transaction[0].rank]
-        before = fold(None, earlier_writes)
-        after = fold(None, [*earlier_writes, *((each.rank, history.cells(each)) for each in in_transaction)])
+        before = merge_events(None, earlier_writes)
+        after = merge_events(None, [*earlier_writes, *((each.rank, history.cells(each)) for each in in_transaction)])
         columns = [name for name in history.table.columns if not is_internal(name)]
         written = [name for name in columns if before.state.columns.get(name) != after.state.columns.get(name)]
         changed = [name for name in written if not same_value(before.values.get(name), after.values.get(name))]

@@ -117,7 +117,7 @@ class Completeness:
         """The clock up to which each author's events have arrived in order."""
         sites = dict(self._tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
         groups = (group for group in watermarks.read_all(self._tx) if group.table_no == self._table.no)
-        # A group is open while a rejected event is outstanding, and is complete only up to that event.
+        # While a rejected event is outstanding, a group is complete only up to that event.
         return {sites[group.site_no]: group.applied if group.has_rejections else group.reached for group in groups}
 
     @cached_property

@@ -37,7 +37,7 @@ from meshnode.features.history.row_history import cell_changes
 from meshnode.features.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.history.unwritten import UnwrittenCells
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.conflict import same_value
 from meshnode.model.event import Event
 from meshnode.model.origin_keys import may_sign
@@ -316,7 +316,7 @@ class UndoPlan(RevertPlan):
         """Return a row as the transaction left it."""
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]
         written = [(event.rank, self.history.cells(event)) for event in self._events_in_transaction(before.events)]
-        row = fold(None, [*cells, *written])
+        row = merge_events(None, [*cells, *written])
         return before._replace(state=row.state, values=large_values.load_available(self.history.tx, row.values))
 
     def _events_in_transaction(self, events: Sequence[tuple[int, Event]]) -> list[Event]:

@@ -13,7 +13,7 @@ from meshnode.api.views.common import Key
 from meshnode.api.views.history import CellChange, HistoryEntry, RowHistory
 from meshnode.errors import UsageError
 from meshnode.features.history.table_history import TableHistory, time_of
-from meshnode.merge.rows import RowFold
+from meshnode.merge.rows import RowMerge
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
@@ -91,7 +91,7 @@ def _entries(
 
     An adopted table can reuse an id. `incarnation` numbers the rows that have had it, from 1.
     """
-    row = RowFold(None)
+    row = RowMerge(None)
     state, columns = row.state, history.table.columns
     for event, following in zip_longest(events, events[1:]):
         cells, time_ms = history.cells(event), event.hlc.physical
@@ -121,7 +121,7 @@ def _entries(
             row.upsert(event.rank, cells)
 
 
-def _is_insert(history: TableHistory, row: RowFold, event: Event, cells: Mapping[str, Any]) -> bool:
+def _is_insert(history: TableHistory, row: RowMerge, event: Event, cells: Mapping[str, Any]) -> bool:
     """Return whether a write creates the row. After another device's delete, a partial one is an offline edit."""
     tombstone = row.state.tombstone
     if row.state.exists:

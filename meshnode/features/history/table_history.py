@@ -17,7 +17,7 @@ from meshnode.codec import cbor
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.history.completeness import Completeness
 from meshnode.features.tables.keys import named_key, stored_key
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
@@ -135,7 +135,7 @@ class TableHistory:
         waiting = (
             [(event.rank, self.cells(event)) for _, event in self.events(key) if event.rank in ranks] if ranks else []
         )
-        return fold(row_states.get(self.tx, self.table.no, key), waiting).state
+        return merge_events(row_states.get(self.tx, self.table.no, key), waiting).state
 
     def _waiting_ranks(self, key: bytes) -> set[Rank]:
         return set(waiting_rows.ranks(self.tx, self.table.no, key)) if key in self.waiting else set()
@@ -168,7 +168,7 @@ class TableHistory:
         # The events of unchanged cells may have been evicted, so the current row stands in for them.
         known: list[tuple[Rank | None, Mapping[str, Any] | None]] = [(state.tombstone, None), (state.upsert, {})]
         known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]
-        past = fold(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
+        past = merge_events(None, [(rank, cells) for rank, cells in known if rank and not cutoff.excludes(rank)] + kept)
         values = large_values.load_available(self.tx, past.values)
 
         undone = [event for _, event in events if cutoff.excludes(event.rank)]

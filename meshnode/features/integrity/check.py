@@ -22,7 +22,7 @@ from meshnode.features.integrity.check_streams import check_streams
 from meshnode.features.integrity.check_watermarks import WatermarkChecker
 from meshnode.features.integrity.findings import Findings, append_bounded
 from meshnode.features.integrity.row_events import RowEvents
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text, pluralize
 from meshnode.model.hlc import Rank, hlc_of_rank
@@ -156,9 +156,9 @@ class _TableChecker:
             if event.hlc >= self._entry.horizon and self._table.takes(event):
                 yield event
 
-    def _replay(self, key_bytes: bytes, start: RowState | None, ranks: set[Rank]) -> tuple[RowFold, set[Rank]]:
+    def _replay(self, key_bytes: bytes, start: RowState | None, ranks: set[Rank]) -> tuple[RowMerge, set[Rank]]:
         """Merge a row's events into the state `start`. Also return those of `ranks` whose event is not in the log."""
-        replayed, absent = RowFold(start), set(ranks)
+        replayed, absent = RowMerge(start), set(ranks)
         for event in self._events(key_bytes):
             rank = event.rank
             absent.discard(rank)
@@ -204,7 +204,7 @@ class _TableChecker:
         self._findings.assumed += len(columns) + keeps_tombstone + keeps_upsert
         return RowState(tombstone if keeps_tombstone else None, upsert if keeps_upsert else None, columns)
 
-    def _check_values(self, key_bytes: bytes, replayed: RowFold, sql_row: tuple[Any, ...] | None) -> None:
+    def _check_values(self, key_bytes: bytes, replayed: RowMerge, sql_row: tuple[Any, ...] | None) -> None:
         """Check that the SQL row holds the winning events' values, after type affinity."""
         if not replayed.state.exists or sql_row is None:
             if replayed.state.exists:

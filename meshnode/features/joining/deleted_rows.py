@@ -12,7 +12,7 @@ from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import key_text
 from meshnode.store.sqlite.database import Tx
@@ -72,11 +72,11 @@ def _restorations(tx: Tx, entry: TableEntry, table: ReplicatedTable) -> list[Row
     return updates
 
 
-def _undelete(table: ReplicatedTable, state: RowState, events: Sequence[Event]) -> RowFold | None:
+def _undelete(table: ReplicatedTable, state: RowState, events: Sequence[Event]) -> RowMerge | None:
     """Add the cells from before the delete to a row, at their own ranks. Return None if the log has none."""
     assert state.tombstone is not None
     earlier = [each for each in events if each.rank < state.tombstone]
-    restored = RowFold(RowState(None, state.upsert, state.columns.copy()))
+    restored = RowMerge(RowState(None, state.upsert, state.columns.copy()))
     wanted = whole_rows.undeleted(earlier, table).keys()
     for event in earlier:
         cells = table.accepted(event.columns or {})

@@ -26,7 +26,7 @@ from meshnode.errors import NotFoundError, StoreError, UsageError
 from meshnode.features.blobs import garbage
 from meshnode.features.retention import erasure_store
 from meshnode.features.retention.space_queries import vacuum
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
@@ -226,7 +226,7 @@ def remove_row(
     """Remove the SQL row and its state. Return whether the row was visible."""
     state, withheld_reason = row_states.load(tx, destination.no, [key_bytes]).get(key_bytes, (RowState(), None))
     # An empty state with a new tombstone makes the writer delete the SQL row.
-    fold = RowFold(RowState())
+    fold = RowMerge(RowState())
     fold.tombstone_moved = True
     write = MergedRow(key_bytes, tuple([key[column.name] for column in destination.key]), fold)
     TableWriter(tx, context.env.sqlite, destination, context.sites, context.pending.barred).write([write])

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from meshnode.merge.covering_set import CoveringSet
-from meshnode.merge.rows import RowState, fold
+from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.blobs import Blob, blob_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
@@ -112,7 +112,7 @@ class RowFilter:
         self._may_conflict = len({event.site for event in waiting}) > 1 or any(event.ancestry for event in waiting)
         self._merged = self._waiting = filters.for_row(key, state), state
         if waiting:
-            final = fold(state.copy(), ((event.rank, event.columns) for event in waiting)).state
+            final = merge_events(state.copy(), ((event.rank, event.columns) for event in waiting)).state
             self._waiting = filters.for_row(key, final), final
 
     def examine(self, event: Event, heads: Collection[Rank]) -> tuple[bool, set[Blob], RowState]:

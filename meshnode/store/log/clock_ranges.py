@@ -1,4 +1,4 @@
-"""Queries over the clocks of logged events."""
+"""Query the log by clock, and handle what is dated in the future after a wrong clock (profile §16)."""
 
 from __future__ import annotations
 

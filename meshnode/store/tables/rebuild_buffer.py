@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from meshnode.merge.rows import RowFold, RowState
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.store.sqlite.database import Tx
 
@@ -19,15 +19,15 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, dict[str, Any]], ext_hook=from_ex
 
 
 class RebuildBuffer:
-    """A temporary table of row folds by encoded key."""
+    """A temporary table of row states with their winning values, by encoded key."""
 
     def __init__(self, name: str) -> None:
-        self._table = f'temp."meshnode_folds_{name}"'
+        self._table = f'temp."meshnode_rebuild_{name}"'
 
     def create(self, tx: Tx) -> None:
         """Create the table, discarding any previous contents."""
         self.drop(tx)
-        tx.execute(f"CREATE TABLE {self._table} (key BLOB PRIMARY KEY, fold BLOB) WITHOUT ROWID")
+        tx.execute(f"CREATE TABLE {self._table} (key BLOB PRIMARY KEY, merge BLOB) WITHOUT ROWID")
 
     def drop(self, tx: Tx) -> None:
         """Drop the table."""
@@ -37,36 +37,36 @@ class RebuildBuffer:
         """Add empty entries for the rows to rebuild."""
         tx.executemany(f"INSERT OR IGNORE INTO {self._table} (key) VALUES (?)", [(key,) for key in keys])  # noqa: S608
 
-    def find(self, tx: Tx, key: bytes) -> RowFold | None:
-        """Return a row's fold so far, or None if the row is not in the buffer."""
-        found = tx.execute(f"SELECT fold FROM {self._table} WHERE key = ?", (key,)).fetchone()  # noqa: S608
+    def find(self, tx: Tx, key: bytes) -> RowMerge | None:
+        """Return a row's state and values so far, or None if the row is not in the buffer."""
+        found = tx.execute(f"SELECT merge FROM {self._table} WHERE key = ?", (key,)).fetchone()  # noqa: S608
         return None if found is None else _unpacked(found[0])
 
-    def save(self, tx: Tx, key: bytes, fold: RowFold) -> None:
-        """Save a row's fold."""
-        stored = _encode((fold.state.pack(), fold.values))
+    def save(self, tx: Tx, key: bytes, merge: RowMerge) -> None:
+        """Save a row's state and values."""
+        stored = _encode((merge.state.pack(), merge.values))
         tx.execute(f"INSERT OR REPLACE INTO {self._table} VALUES (?, ?)", (key, stored))  # noqa: S608
 
-    def page(self, tx: Tx, after: bytes, rows: int, size: int) -> list[tuple[bytes, RowFold]]:
+    def page(self, tx: Tx, after: bytes, rows: int, size: int) -> list[tuple[bytes, RowMerge]]:
         """Return the rows after the key `after`, stopping once `rows` rows or `size` bytes are reached."""
         found = tx.execute(
-            f"SELECT key, fold FROM {self._table} WHERE key > ? ORDER BY key LIMIT ?",  # noqa: S608
+            f"SELECT key, merge FROM {self._table} WHERE key > ? ORDER BY key LIMIT ?",  # noqa: S608
             (after, rows),
         )
-        page: list[tuple[bytes, RowFold]] = []
-        for key, fold in found:
-            page.append((key, _unpacked(fold)))
-            size -= 0 if fold is None else len(fold)
+        page: list[tuple[bytes, RowMerge]] = []
+        for key, merge in found:
+            page.append((key, _unpacked(merge)))
+            size -= 0 if merge is None else len(merge)
             if size <= 0:
                 found.close()
                 break
         return page
 
 
-def _unpacked(stored: bytes | None) -> RowFold:
+def _unpacked(stored: bytes | None) -> RowMerge:
     if stored is None:
-        return RowFold(None)
+        return RowMerge(None)
     state, values = _decode(stored)
-    fold = RowFold(RowState.unpack(state))
-    fold.values = values
-    return fold
+    merge = RowMerge(RowState.unpack(state))
+    merge.values = values
+    return merge

@@ -31,7 +31,7 @@ class RebuildProgress(NamedTuple):
     after: bytes | None  # rows are done up to this key; None: all of them
     top: int  # positions of the log above this one are done
     whole: bool = False  # first recompute the row states from the log
-    refold: bool = False  # after the rows, fold in every logged event again, whichever columns it sets
+    replay: bool = False  # after the rows, merge in every logged event again, whichever columns it sets
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -92,10 +92,10 @@ def recompute_later(tx: Tx, table_no: int, top: int) -> None:
     write_progress(tx, table_no, progress._replace(after=b"", top=top, whole=True))
 
 
-def refold_later(tx: Tx, table_no: int, top: int) -> None:
-    """Schedule refolding the log after a horizon is dropped, since older events count again (SSP/1 §13.5)."""
+def replay_later(tx: Tx, table_no: int, top: int) -> None:
+    """Schedule replaying the log after a horizon is dropped, since older events count again (SSP/1 §13.5)."""
     progress = read(tx, table_no)[1] or RebuildProgress([], None, top)
-    write_progress(tx, table_no, progress._replace(top=top, refold=True))
+    write_progress(tx, table_no, progress._replace(top=top, replay=True))
 
 
 def compare_later(tx: Tx, table_no: int, top: int) -> None:

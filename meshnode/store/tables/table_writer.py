@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from meshnode.errors import StoreError
-from meshnode.merge.rows import RowFold
+from meshnode.merge.rows import RowMerge
 from meshnode.model.blobs import LargeValue
 from meshnode.model.event import Cell
 from meshnode.store.blobs import large_values
@@ -53,7 +53,7 @@ class MergedRow(msgspec.Struct, gc=False):
 
     key_bytes: bytes
     key: Parameters  # key values, in primary key order
-    fold: RowFold
+    merge: RowMerge
     reason_before: str | None = None  # why it was withheld
     reason: str | None = None  # why it is withheld now
     recalled: Mapping[str, Cell] = {}  # earlier values that had to be read from the log
@@ -62,12 +62,12 @@ class MergedRow(msgspec.Struct, gc=False):
     @property
     def version(self) -> bytes:
         """This version of the row. A trigger that rejected it may accept a later version in the same job."""
-        return self.key_bytes + self.fold.state.pack()
+        return self.key_bytes + self.merge.state.pack()
 
     @property
     def shown(self) -> bool:
         """Whether the row was visible before this batch."""
-        return self.fold.existed and self.reason_before is None
+        return self.merge.existed and self.reason_before is None
 
 
 class TableWriter:
@@ -94,16 +94,16 @@ class TableWriter:
         deletes: list[MergedRow] = []
         updates: dict[tuple[str, ...], list[tuple[MergedRow, Parameters]]] = {}
         for write in writes:
-            fold = write.fold
+            merge = write.merge
             if self._barred and self._withhold_if_barred(write):
                 continue
-            if not fold.state.exists:
-                if fold.tombstone_moved or write.reason_before is not None:
+            if not merge.state.exists:
+                if merge.tombstone_moved or write.reason_before is not None:
                     deletes.append(write)
             elif not write.shown:
                 inserts.append(write)
-            elif fold.changed:
-                names, values = self._assignments(fold)
+            elif merge.changed:
+                names, values = self._assignments(merge)
                 if names:
                     updates.setdefault(names, []).append((write, values + write.key))
         self._delete(deletes)
@@ -130,18 +130,18 @@ class TableWriter:
 
     # --- building statements
 
-    def _assignments(self, fold: RowFold) -> tuple[tuple[str, ...], Parameters]:
+    def _assignments(self, merge: RowMerge) -> tuple[tuple[str, ...], Parameters]:
         """Return the columns and values for an UPDATE. A new tombstone nulls every column not ranked above it."""
-        values = fold.values
-        if not fold.tombstone_moved:
+        values = merge.values
+        if not merge.tombstone_moved:
             return tuple(values), tuple(values.values())
-        ranked = fold.state.columns
+        ranked = merge.state.columns
         names = tuple(name for name in self._table.columns if name in values or name not in ranked)
         return names, tuple(values.get(name) for name in names)
 
     def _full_row(self, write: MergedRow) -> tuple[tuple[str, ...], Parameters]:
         """Return the columns to leave at their default in an INSERT, and the values of all others."""
-        state, values = write.fold.state, write.fold.values
+        state, values = write.merge.state, write.merge.values
         if missing := state.columns.keys() - values:  # written before this batch, and not in SQL now
             write.recalled = lookup_values(self._tx, self._sites, {name: state.columns[name] for name in missing})
             values = {**values, **write.recalled}
@@ -178,7 +178,7 @@ class TableWriter:
                     write.reason = "a trigger ignored the row"
         for write in writes:
             # The table refused the new version, and must not go on showing an old one.
-            if write.reason is not None and (write.reason_before is not None or write.fold.existed):
+            if write.reason is not None and (write.reason_before is not None or write.merge.existed):
                 self._remove_withheld(write)
 
     def _update(self, names: tuple[str, ...], group: Sequence[tuple[MergedRow, Parameters]]) -> list[MergedRow]:
