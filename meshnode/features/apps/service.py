@@ -7,6 +7,7 @@ app: an app that is too far behind, or at a position that this database never ha
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -53,9 +54,7 @@ class AppService:
         position = await self._runtime.storage.read(lambda tx: _Position(_begin(tx, given, since)))
         while not self._runtime.closed:
             changed, before = self._runtime.storage.changed.listen(), position
-            page, position = await self._runtime.storage.read(
-                lambda tx, position=position: _next_page(tx, named, position)
-            )  # type: ignore[misc]
+            page, position = await self._runtime.storage.read(partial(_next_page, schema=named, position=position))
             if page is not None:
                 yield page
             if position.cursor == before.cursor:

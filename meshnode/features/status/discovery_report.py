@@ -114,7 +114,9 @@ def discover_view(scan: DiscoverySnapshot, mesh: MeshSnapshot | None, disabled_r
         strangers=tuple(non_members),
         own=tuple(own),
         deaf=scan.isolation_reason,
-        notes=tuple(note for note in map(scan.selection.misnamed, (ALLOW, DENY)) if note not in scan.discovery),
+        notes=tuple(
+            note for note in map(scan.selection.describe_unmatched, (ALLOW, DENY)) if note not in scan.discovery
+        ),
     )
 
 

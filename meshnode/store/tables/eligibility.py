@@ -89,7 +89,8 @@ def _faults(
     own_numbers: bool,
 ) -> Iterator[str]:
     """Yield each reason why a table cannot be replicated. `described` has a row for each of its columns."""
-    unreadable = [value for row in described for value in row if isinstance(value, UnreadableText)]
+    values: list[object] = [value for row in described for value in row]
+    unreadable = [value for value in values if isinstance(value, UnreadableText)]
     if unreadable:
         yield f"a column definition of table {entry.text!r} contains {bytes(unreadable[0])!r}, which is not UTF-8"
         return

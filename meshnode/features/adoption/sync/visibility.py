@@ -300,7 +300,7 @@ class _Attempt:
             self._find_clashes({*hidden, *followed})
         # Read every outcome first, because updating one row's reason would change the next one's.
         outcomes = [(row, _follow(row), row.stand_in()) for row in self._rows if row.hidden]
-        return {winner for each in outcomes if (winner := self._update_reason(*each))}
+        return {failed_winner for each in outcomes if (failed_winner := self._update_reason(*each))}
 
     def _cascade(self, rows: Iterable[_Row]) -> set[_Row]:
         """Follow the references of these rows, then of the children of those that change. Return all that changed."""
