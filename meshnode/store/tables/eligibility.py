@@ -29,7 +29,7 @@ class _ColumnInfo(NamedTuple):
     name: str
     declared: str
     not_null: int
-    default: str | None
+    default: str | UnreadableText | None
     key_index: int  # its place in the primary key, from 1; 0 for other columns
     generated: int
 
