@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from meshnode.api.interface import Operations
 from meshnode.control.dashboard_view import DashboardView
+from meshnode.errors import ConfigError
 from meshnode.util.private_files import write_private
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class DashboardPort:
 
                 served = serve_dashboard(self._operations, self._port, last=_read_port(self._port_file))
                 self._dashboard = await self._entered.enter_async_context(served)
-                with suppress(OSError):  # the dashboard must open even if the disk is full
+                with suppress(ConfigError):  # the dashboard must open even if the disk is full
                     write_private(self._port_file, f"{self._dashboard.port}\n".encode())
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()

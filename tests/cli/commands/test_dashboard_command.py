@@ -135,6 +135,14 @@ async def test_the_next_node_takes_the_same_port_unless_another_program_has_it(h
         await opened()
 
 
+async def test_dashboard_opens_if_its_port_cannot_be_saved(home: Home) -> None:
+    port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.path / "missing" / "port")
+    try:
+        assert await asyncio.to_thread(answers, (await port.open()).url) == 200
+    finally:
+        await port.close()
+
+
 async def test_stale_login_file_is_removed_at_startup(tmp_path: Path) -> None:
     home = Home(tmp_path / "n", Config())
     home.prepare()
