@@ -10,7 +10,7 @@ from typing import Any, Final, TextIO, cast
 
 _SUGGESTED: Final = re.compile(r"`meshnode (?=[a-z])(?!demo\b|help\b)")
 # The standard output of these commands has stored values or generated files, which must not change.
-_VERBATIM: Final = frozenset({"completion", "conflicts", "events", "get", "help", "rows", "watch"})
+_VERBATIM: Final = frozenset({"completion", "conflicts", "events", "get", "help", "history", "query", "rows", "watch"})
 
 
 def with_app(text: str, app: str | None) -> str:

@@ -65,5 +65,7 @@ def test_suggested_commands_name_the_app_and_values_stay_unchanged(capsys: pytes
         node.add_table("notes", {"id": "TEXT"}, {"text": "TEXT"})
         node.put("notes", {"id": "n1"}, {"text": "run `meshnode up`"})
     assert "run `meshnode up`" in run("rows", "notes")
+    assert "run `meshnode up`" in run("query", "SELECT text FROM notes")
+    assert "run `meshnode up`" in run("history", "notes", "id=n1")
     assert json.loads(run("status", "--output", "json"))["home"] == str(app_home("diary"))
     assert run("completion", "--words", "tables") == "notes\n"
