@@ -36,7 +36,7 @@ _REASON: Final = "one of the values came from a migration"
 def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     """Queue the rows that waited for a migration again, if a member's schema has changed. Return whether one has."""
     tx, generation = workspace.tx, workspace.mesh.generation
-    if generation == state.schema_generation:
+    if generation == state.schema_generation:  # no schema record has been stored since the last call
         return False
     state.schema_generation, digest = generation, workspace.mesh.digest()
     if digest == state.schema_digest:  # only users' choices between clashing rows are new, so queue just those rows
@@ -44,7 +44,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
         return False
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
-    pending_rows.add(tx, file_conflicts.active_rows(tx))
+    pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows with a conflict in the file
     workspace.requeue(Queue.WAITING)
     _end_confirmed_sweeps(workspace)
     state.schema_digest, state.waiting = digest, []
@@ -56,13 +56,16 @@ def _end_confirmed_sweeps(workspace: Workspace) -> None:
     """Resolve the conflicts whose losing value a second device's migration has shown to be no user's."""
     for table in workspace.tables.values():
         has_sweeps = workspace.mesh.table(table.schema, table.name).sweeps
-        for each in file_conflicts.undecided(workspace.tx, table.no, file_conflicts.VALUE) if has_sweeps else ():
-            if workspace.provenance(table).is_confirmed(each.detail.column or "", each.detail.sweep):
-                file_conflicts.set_status(workspace.tx, each.id, Status.RESOLVED)
+        for conflict in file_conflicts.undecided(workspace.tx, table.no, file_conflicts.VALUE) if has_sweeps else ():
+            if workspace.provenance(table).is_confirmed(conflict.detail.column or "", conflict.detail.sweep):
+                file_conflicts.set_status(workspace.tx, conflict.id, Status.RESOLVED)
 
 
 def restore_edits(workspace: Workspace, state: FileState) -> None:
-    """End the conflicts between a migration's value and another, writing this device's edit again where it lost."""
+    """End the conflicts between a migration's value and another, writing this device's edit again where it lost.
+
+    `state.seen_conflict` is a cursor, so each call examines only the conflicts that have changed since the last.
+    """
     tx = workspace.tx
     if not any(table.fillers or table.rewritten_by or table.sweeps for table in workspace.mesh.tables.values()):
         return
@@ -76,7 +79,10 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
 
 
 def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
-    """Let an edit win over a migration's value, and end their conflict if that loses nothing. Return the writes."""
+    """Let an edit win over a migration's value, and end their conflict if that loses nothing. Return the writes.
+
+    The conflict has no column if one side deletes the row. A side is `kept` if its value is still available.
+    """
     table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
     provenance = workspace.provenance(table)
     sides = (conflict.ours, conflict.theirs)
@@ -89,9 +95,11 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         return []
     conversions = Conversions(workspace, row, stored)
     migrated = _migrated_side(workspace, conflict, stored, conversions)
+    # A "lost value" was signed only so that a conflict keeps it, and that conflict must stay open.
     if migrated is None or any(conversions.is_lost_value(each.rank) for each in sides):
         return []
     edit = _rival(conflict, migrated)
+    # Replacing the migration's value is harmless if it holds no edit that the editor had not seen.
     is_harmless = all(conversions.yields_to_event(*cell, edit.rank) for cell in _cells(column, migrated))
     changes = []
     if edit.rank < migrated.rank:  # the edit has lost, so its author must write it again
@@ -117,6 +125,7 @@ def _migrated_side(workspace: Workspace, conflict: Conflict, stored: StoreRow, c
 
     def seems_generated(side: Side) -> bool:
         cells, rival = _cells(conflict.column, side), _rival(conflict, side)
+        # A value was "reproduced" if the rival's author got the same one from its own migration.
         return bool(cells) and all(
             provenance.seems_generated(*cell) or conversions.was_reproduced(*cell, rival.rank) for cell in cells
         )
@@ -203,7 +212,11 @@ def _converts_unseen_edit(workspace: Workspace, conflict: Conflict) -> bool:
 
 
 def _cells(column: str | None, side: Side) -> list[tuple[str, Rank, Any]]:
-    """Return the column, rank and value of each cell that a side has written."""
+    """Return the column, rank and value of each cell that a side has written.
+
+    `column` is None in a conflict with a delete, where a side's value is a whole row. The list is empty for the delete,
+    and for a side whose value is no longer `kept`.
+    """
     values: Any = side.value if column is None else {column: side.value}
     ranks = side.cells or {}
     return [(name, ranks.get(name, side.rank), value) for name, value in (values or {}).items()] if side.kept else []

@@ -34,12 +34,13 @@ def keep_first_results(workspace: Workspace) -> None:
     """Record conflicts for the columns that this file and another both rewrote on their way to the same version."""
     versions, own_site = workspace.mesh.versions, workspace.context.site
     for own, site, other in versions.shared_upgrades(own_site, workspace.file_no):
-        if workspace.now_ms - own.change.until_ms > LATE_MS:
+        if workspace.now_ms - own.change.until_ms > LATE_MS:  # only this file's recent upgrades are examined
             continue
         for (table_no, column), ranks in _overwritten(workspace, site, other, own).items():
             table, changes = workspace.tables[table_no], []
             updated = [key for key, rank in ranks.items() if _updated_in_turn(workspace, table, key, column, rank)]
-            if len(updated) >= min(2, file_rows.count_shown(workspace.tx, table_no)):  # one row is a likely edit
+            # A single changed row is more likely a user's edit, unless the table has no other.
+            if len(updated) >= min(2, file_rows.count_shown(workspace.tx, table_no)):
                 changes = [each for key in updated for each in _keep(workspace, table, key, column, ranks[key])]
             if changes:
                 write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes))
@@ -50,11 +51,11 @@ def _overwritten(
 ) -> dict[tuple[int, str], dict[bytes, Rank]]:
     """Return the ranks of `site`'s writes that this device has overwritten, by table and column, and then by key.
 
-    Only writes count that each device made shortly before its own upgrade: `other` for that site, `own` for this one.
+    A write counts only if it came shortly before its author's upgrade: `other` for that site, `own` for this one.
     """
     tables = {(each.schema, each.name): each for each in workspace.tables.values()}
     columns = {name: _unconverted(workspace, table, site, other) for name, table in tables.items()}
-    found: dict[tuple[int, str], dict[bytes, Rank]] = {}
+    overwritten: dict[tuple[int, str], dict[bytes, Rank]] = {}
     for event in _events_before(workspace, site, other):
         table = tables.get((event.schema, event.table))
         state = None if table is None else row_states.get(workspace.tx, table.no, event.key_bytes)
@@ -64,15 +65,18 @@ def _overwritten(
             winner = state.columns[column]
             age_ms = own.change.until_ms - store_rows.written_ms(winner)
             if winner[SITE_OF_RANK] == workspace.context.site and 0 <= age_ms <= LATE_MS:
-                found.setdefault((table.no, column), {}).setdefault(event.key_bytes, event.rank)
-    return found
+                overwritten.setdefault((table.no, column), {}).setdefault(event.key_bytes, event.rank)
+    return overwritten
 
 
 def _unconverted(workspace: Workspace, table: BoundTable, site: bytes, upgrade: Period) -> set[str]:
-    """Return the columns that a member has not reported as migrated, so that a conversion passed for an edit."""
+    """Return the columns that `site` has not reported as changed by the migration `upgrade`.
+
+    If that migration did convert one of them, its results passed for edits.
+    """
     definition = workspace.mesh.table(table.schema, table.name).by_site.get(site)
     if definition is None or definition.file is None or definition.file.file != upgrade.change.file:
-        return set()
+        return set()  # the table is not in the file that the member upgraded
     version_id = upgrade.version and upgrade.version.id
     names = {each.name for each in definition.columns if version_id not in (*each.rewritten_by, *each.swept_by)}
     return names.intersection(table.app.columns)
@@ -82,7 +86,7 @@ def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterat
     """Yield the events that a member signed shortly before a version change, latest first."""
     site_no = workspace.context.sites.find(workspace.tx, site)
     change = upgrade.change
-    below = change.issued._replace(logical=U64_MAX)
+    below = change.issued._replace(logical=U64_MAX)  # include every event in the millisecond of the change
     while site_no is not None and (page := event_log.latest_below(workspace.tx, site_no, below, _PAGE)):
         for event in page:
             if event.hlc.physical < change.until_ms - LATE_MS:
@@ -92,7 +96,10 @@ def _events_before(workspace: Workspace, site: bytes, upgrade: Period) -> Iterat
 
 
 def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> bool:
-    """Return whether an event updated an existing cell, and the only later write changed it again."""
+    """Return whether the event at `rank` updated an existing cell, and the only later write changed it again.
+
+    The answer is False if a conflict already keeps a value that the cell has lost since.
+    """
     events = [each for _, each in event_log.of_row(workspace.tx, table.no, key, annotations=True)]
     if any(lost_name(column) in (each.columns or ()) and each.rank > rank for each in events):
         return False  # its conflict is recorded already
@@ -106,10 +113,10 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
 def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank: Rank) -> list[LocalChange]:
     """Return the changes that keep a cell's overwritten value, from the event at `rank`, as a conflict."""
     stored = store_rows.load(workspace.tx, table, key)
-    if stored is None or not stored.whole:
+    if stored is None or not stored.whole:  # the row has been deleted
         return []
     first = next(each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key) if each.rank == rank)
-    if isinstance(first[column], LargeValue):  # its content is gone
+    if isinstance(first[column], LargeValue):  # only its hash is in the event, and the content is gone
         return []
     view = FileView(workspace, (table.no, key), stored, {}, [])
     second = Version(stored.state.columns[column], stored.values[column])

@@ -17,7 +17,11 @@ from meshnode.store.sqlite.database import Queryable
 
 
 class MeshTable:
-    """The members' definitions of one replicated table."""
+    """The members' definitions of one replicated table.
+
+    A definition has a `file` if its signer has the table in an adopted file, and is `removed` once the signer no longer
+    has the table. `file.file` is the signer's number for that file.
+    """
 
     def __init__(self, versions: Versions) -> None:
         self.by_site: dict[bytes, TableDefinition] = {}
@@ -32,13 +36,13 @@ class MeshTable:
         """Index one member's definition of the table."""
         self.by_site[site] = definition
         if definition.file is not None and not definition.removed:
-            self.answers.update(definition.file.answers)
-        for choice in definition.file.choices if definition.file else ():
+            self.answers.update(definition.file.answers)  # the user's answers about undeclared references
+        for choice in definition.file.choices if definition.file else ():  # the UNIQUE clashes that its user decided
             self.choices.setdefault(choice, []).append(site)
         for column in definition.columns:
-            if column.filler is not None:
+            if column.filler is not None:  # the value that a migration gave all rows when it added the column
                 self.fillers.setdefault(column.name, {})[site] = column
-            for version_id in column.swept_by:
+            for version_id in column.swept_by:  # the migrations that updated the whole column at once
                 self.sweeps.setdefault(column.name, {}).setdefault(version_id, set()).add(site)
             for version in filter(None, map(self._versions.by_id.get, column.rewritten_by)):
                 self.rewritten_by.setdefault(column.name, set()).add(version)
@@ -49,7 +53,7 @@ class MeshTable:
         return any(each.file is not None for each in self.by_site.values())
 
     def in_files(self) -> Iterator[tuple[bytes, TableDefinition, FileTable]]:
-        """Yield the members whose adopted files have the table now."""
+        """Yield the site, the definition and its `file` for each member whose adopted file has the table now."""
         return ((site, each, each.file) for site, each in self.by_site.items() if each.file and not each.removed)
 
     def is_added(self, column: str) -> bool:
@@ -64,10 +68,10 @@ class MeshTable:
         return None if file is None else self._versions.period(site, file, hlc_of_rank(rank))
 
     def created_with(self, rank: Rank) -> set[str]:
-        """Return the tables that an event's author created together with it, and still has."""
+        """Return the tables that were created in the capture that produced an event, if its author still has them."""
         period = self.period(rank)
         if period is None or hlc_of_rank(rank).physical > period.change.until_ms:
-            return set()
+            return set()  # the event is not part of the capture that announced the version change
         return self._versions.created_in(split_clock(rank)[2], period.change.file).intersection(period.change.created)
 
     def version_at(self, site: bytes) -> AppVersion | None:
@@ -77,6 +81,7 @@ class MeshTable:
         return period and period.version
 
     def _file_of(self, site: bytes) -> int | None:
+        """Return the number of the adopted file in which a member has or had the table, or None."""
         definition = self.by_site.get(site)
         return None if definition is None or definition.file is None else definition.file.file
 
@@ -98,6 +103,7 @@ class MeshSchema:
             self.tables.setdefault((schema, definition.table), MeshTable(self.versions)).add(site, definition)
             if file is not None and file.profile is not None:
                 self.with_profile.append((site, definition))
+            # A table that the application has renamed keeps replicating under its first name.
             if file is not None and not definition.removed and file.name not in (name, f"{schema}.{name}"):
                 self._renamed.setdefault(schema, {})[file.name] = name
 
@@ -106,7 +112,10 @@ class MeshSchema:
         return self.tables.get((schema, name)) or MeshTable(self.versions)
 
     def digest(self) -> bytes:
-        """Return a hash of the definitions and versions, leaving out the choices between rows."""
+        """Return a hash of the definitions and versions that changes only if some member's schema does.
+
+        A definition is also published again when a user decides a UNIQUE clash, so its `choices` and date are left out.
+        """
         definitions = [
             (site, replace(each, issued=ZERO, file=each.file and replace(each.file, choices=())))
             for table in self.tables.values()

@@ -59,10 +59,12 @@ class Migration:
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
         )
         self._with_new_columns = [table for table in session.tables if session.bindings[table.no].added]
+        # These names may be published, so leave out those that are too long or, as bytes, not UTF-8.
         names = (name for name in schema.application_tables(db) if isinstance(name, str))
         self._table_names = [name for name in names if 0 < len(name.encode()) <= NAME_BYTES]
         after = session.state.captured_to
         tables = session.tables if self.changes_version else ()
+        # By table: the most rows that one statement has updated, and whether the table had other writes.
         self._updates = {table.no: app_file.largest_update(db, table.app, after) for table in tables}
         self.exact = self._is_exact()
 
@@ -72,13 +74,16 @@ class Migration:
             self._analyze_new_columns(table)
 
     def _is_exact(self) -> bool:
-        """Return whether the node saw the migration run, and no row was written twice. A user may still have typed."""
+        """Return whether the snapshot seems to hold only a migration's writes. A user may still have typed.
+
+        The node must have been running, have captured it promptly, and find no row that was written twice.
+        """
         session, db = self._session, self._db
         after = session.state.captured_to
         if not (self.changes_version and session.saw_migration):
             return False
         is_prompt = session.now_ms - (app_file.first_note_ms(db, after) or session.now_ms) < _PROMPT_MS
-        # The notes of a table that has lost its triggers are from before the migration.
+        # A rebuilt table has lost its triggers, so any notes for it are from writes before the migration.
         watched = {each.app.number for each in session.tables if session.bindings[each.no].scan is not Scan.REBUILT}
         if not (is_prompt and app_file.noted_tables(db, after) <= watched):
             return False
@@ -97,7 +102,7 @@ class Migration:
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
             session.signed.clear()
         for table in session.tables if self.changes_version else self._with_new_columns:
-            _date_early(workspace, table)
+            _date_early(workspace, table)  # so that concurrent edits win over the migration's values
         migrated = self.changes_version or bool(self._with_new_columns)
         created, dropped = self._changed_tables(workspace, state)
         # Members attribute this device's events between `after` and `until_ms` to the migration.
@@ -112,7 +117,10 @@ class Migration:
         state.version = version
 
     def _changed_tables(self, workspace: Workspace, state: FileState) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Return the new tables that the snapshot's writes may depend on, and the earlier such tables that are gone."""
+        """Return the tables to announce as created, and the previously announced ones that have been dropped.
+
+        Members hold back the snapshot's writes until their own files have the created tables.
+        """
         session, options = self._session, self._session.options
         if state.table_names is None:  # the first capture has nothing to compare with
             return (), ()
@@ -124,6 +132,8 @@ class Migration:
             return (), dropped  # the names would reach members that may not have this file's tables
         if not workspace.has_queued(Queue.WRITTEN):
             return (), dropped  # there is no write that could depend on them
+        # Tables that the node created or the application renamed are not new. Local tables, and those of migration
+        # tools, never sync.
         known = {*state.table_names, *options.created, *options.renamed}
         known.update(filter(options.profile.is_local, self._table_names))
         new = (name for name in self._table_names if name not in known and not ledgers.is_scratch(name))
@@ -132,6 +142,7 @@ class Migration:
     def _analyze_new_columns(self, table: BoundTable) -> None:
         """Store the former name of each of a table's new columns, or else the value that it was filled with."""
         session, binding = self._session, self._session.bindings[table.no]
+        # Base rows still have the values from before the migration.
         page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", renames.SAMPLE_ROWS))
         sample = [base.file_row for _, base in page if not base.hidden]
         stated = bindings.stated_columns(session.options, table.app.name)
@@ -147,10 +158,13 @@ class Migration:
         session.update(lambda workspace, _state: bindings.save(workspace.tx, table.no, session.file_no, after))
 
     def _filler(self, table: BoundTable, name: str, known: list[Any]) -> Any:
-        """Return a new column's filler, or else its default, which tells the members that rows may predate it."""
-        found = evidence.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
+        """Return a new column's filler, or else its default, which tells the members that rows may predate it.
+
+        `known` has the column's fillers on other devices. Return None if there is no value small enough to publish.
+        """
+        filler = evidence.find_filler(self._db, table.app, name, known, is_fresh=self._session.saw_migration)
         default = table.checks.defaults.get(name)
-        return default if found is None and limits.fits_definition(default) else found
+        return default if filler is None and limits.fits_definition(default) else filler
 
 
 def _date_early(workspace: Workspace, table: BoundTable) -> None:
@@ -159,6 +173,7 @@ def _date_early(workspace: Workspace, table: BoundTable) -> None:
     migrated = {*binding.added, *binding.rewritten_by}
     for key, base in base_rows.unsigned_rows(workspace.tx, table.no) if migrated else ():
         change = base.unsigned
+        # `written` has the columns that are known to be edits.
         if change and change.action is Action.UPDATE and not change.written and migrated.issuperset(change.unproven):
             sql = "UPDATE meshnode_unsigned SET at_ms = min(at_ms, ?) WHERE table_no = ? AND key = ?"
             workspace.tx.execute(sql, (workspace.context.clock.physical, table.no, key))

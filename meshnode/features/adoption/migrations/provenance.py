@@ -51,9 +51,10 @@ class Provenance:
         return ahead
 
     def is_outdated(self, column: str, rank: Rank, *, already: bool = False) -> bool:
-        """Return whether a value lacks a rewrite that the file's values have had, and its author has yet to run.
+        """Return whether a value predates a migration that has rewritten the column here, but not yet at its author.
 
-        With `already`, the file's latest migration does not count.
+        An example is a price in euros, when this file has converted its prices to cents. With `already`, return whether
+        that was so even before this file's latest migration.
         """
         compare = self._versions.compare
         for rewrite in self._table.rewritten_by.get(column, ()):
@@ -78,7 +79,7 @@ class Provenance:
         return self._sweep(column, rank[SITE_OF_RANK], self._version(rank)) if is_exact else None
 
     def is_confirmed(self, column: str, sweep: bytes | None) -> bool:
-        """Return whether two devices have swept a column on the way to this version, so that no user did it."""
+        """Return whether two devices have swept a column, so that no user did it. `sweep` is the version's id."""
         return sweep is not None and len(self._table.sweeps.get(column, {}).get(sweep, ())) > 1
 
     def came_with_migration(self, rank: Rank) -> bool:
@@ -139,7 +140,10 @@ class Provenance:
         return [name for name in columns if name not in had]
 
     def left_null(self, state: RowState, columns: Iterable[str]) -> list[str]:
-        """Return the columns that have no event although an author of the row has them. An insert omits its nulls."""
+        """Return those of `columns` that no event has written, although an author of the row has them.
+
+        Those cells are null rather than unknown, because an insert omits its nulls.
+        """
         sites = {rank[SITE_OF_RANK] for rank in (state.upsert, *state.columns.values()) if rank is not None}
         definitions = (self._table.by_site[site] for site in sites & self._table.by_site.keys())
         known = {column.name for definition in definitions for column in definition.columns}

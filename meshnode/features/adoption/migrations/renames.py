@@ -40,7 +40,10 @@ _Rows: TypeAlias = Sequence[tuple[Values, Values]]  # each row before and after 
 def find_columns(
     db: sqlite3.Connection, table: BoundTable, binding: Binding, sample: Sequence[Values], stated: Collection[str]
 ) -> dict[str, str]:
-    """Return the former name of each new column that has one. The user has decided those in `stated`."""
+    """Return the former name of each new column that has one.
+
+    `sample` has rows from before the migration. `stated` has the old columns whose fate the user has stated.
+    """
     rows = _pair(db, table.app, sample)
     taken = {*stated, *binding.renamed.values()}
     added = [name for name in binding.added if name not in binding.renamed]
@@ -61,14 +64,14 @@ def has_rows_of(db: sqlite3.Connection, table: AppTable, sample: Sequence[Values
     rows = _pair(db, table, sample)
     if 2 * len(rows) <= len(sample):  # it lacks half of the keys
         return False
-    formers = {name for old, _ in rows for name in old}.difference(table.key_names)
+    old_columns = {name for old, _ in rows for name in old}.difference(table.key_names)
     defaults = RowChecks(table).defaults
     # A column that repeats the key is no evidence.
     copied = (
         name for name in table.columns if not any(_count_equal(rows, key, name) == len(rows) for key in table.key_names)
     )
     bits = (
-        max((_evidence_bits(rows, former, name, defaults.get(name)) for former in formers), default=0)
+        max((_evidence_bits(rows, former, name, defaults.get(name)) for former in old_columns), default=0)
         for name in copied
     )
     return sum(bits) >= _TABLE_BITS
@@ -91,14 +94,20 @@ def _source(rows: _Rows, name: str, old_names: Iterable[str]) -> str | None:
 
 
 def _is_converted(rows: _Rows, former: str, name: str) -> bool:
-    """Return whether the migration also rewrote the column, so that an old value means nothing under the new name."""
+    """Return whether the migration also rewrote the column, so that an old value means nothing under the new name.
+
+    It did if most of the sampled values differ between the old column `former` and the new column `name`.
+    """
     non_null = [(old, new) for old, new in rows if old.get(former) is not None]
     non_zero = [(old, new) for old, new in non_null if old[former]]  # a conversion may well leave zero as it is
     return any(2 * _count_equal(part, former, name) < len(part) for part in (non_null, non_zero))
 
 
 def _evidence_bits(rows: _Rows, former: str, name: str, default: Any) -> float:
-    """Return the evidence, in bits, that the new column `name` is a copy of the old column `former`."""
+    """Return the evidence, in bits, that the new column `name` is a copy of the old column `former`.
+
+    `rows` pairs each sampled row before and after the migration. `default` is the new column's default.
+    """
     counts: Mapping[Any, int] = Counter(new[name] for _, new in rows)
     commonest = max(counts, key=counts.__getitem__)
     possible_fillers = (default, commonest) if counts[commonest] > 1 else (default,)

@@ -41,6 +41,7 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
         files = {member: each.file for member, _, each in table.in_files()}
         if files.get(site) == file.no:
             others.update({member: version for member in files if (version := table.version_at(member))})
+    # `_TEXTS` has a sentence for each order that makes changes wait.
     orders = {other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _TEXTS}
     membership = load_membership(tx, meta.read_bytes(tx, meta.FOUNDER)) if orders else None
     active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
@@ -57,13 +58,14 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
 
 
 def is_behind(mesh: MeshSchema, definition: TableDefinition, site: bytes, other: bytes) -> bool:
-    """Return whether a member's file lacks a migration of a table that another member's file has had."""
+    """Return whether `site`'s file lacks a migration of a table that `other`'s file has had."""
     table = mesh.table(definition.schema, definition.table)
     versions = mesh.versions
     order = versions.compare(table.version_at(site), table.version_at(other))
     if order not in (Order.SAME, Order.UNKNOWN):
         return order is Order.OLDER
-    # Many applications add columns without recording a version.
+    # Many applications add columns without recording a version. Then `site` is behind if only `other` has ever
+    # migrated, and has more columns.
     columns = {member: {column.name for column in each.columns} for member, each, _ in table.in_files()}
     migrated = {member for member, _, file in table.in_files() if versions.has_migrated(member, file.file)}
     return other in migrated and site in columns.keys() - migrated and columns[site] < columns[other]

@@ -65,7 +65,11 @@ class _MemberTables:
 
 
 class RuntimeTables:
-    """The run-time tables of one file. A round calls `identify`, `follow` and `drop_emptied` in this order."""
+    """The run-time tables of one file. A round calls `identify`, `follow` and `drop_emptied` in this order.
+
+    By table name, `_objects` has the SQL in this file and `_of_members` what the other members have published: the
+    `dropped` origins, the `existing` tables, and among those the `sources`, whose SQL may be run here.
+    """
 
     def __init__(self, session: Session) -> None:
         self.problem = ""  # why a member's table is not in the file
@@ -104,6 +108,7 @@ class RuntimeTables:
         """
         session, patterns = self._session, self._session.options.profile.create
         if patterns or session.state.runtime_tables or self._of_members:
+            # A renamed table comes from a migration, and a `created` one from the node itself.
             names = {each.app.name for each in session.tables} - {*session.options.renamed, *session.options.created}
             self._objects = peer_sql.read_objects(db, [name for name in names if peer_sql.matches(patterns, name)])
             session.update(self._identify)
@@ -118,8 +123,8 @@ class RuntimeTables:
         session, updated = self._session, dict[str, RuntimeTable]()
         for name in self._objects.keys() & self._of_members.keys():
             own, dropped = session.state.runtime_tables[name], self._of_members[name].dropped
-            if dropped.isdisjoint(own.origins) and (rivals := dropped.difference(own.dropped, own.passed)):
-                updated[name] = replace(own, passed=(*own.passed, *sorted(rivals)))
+            if dropped.isdisjoint(own.origins) and (new_drops := dropped.difference(own.dropped, own.passed)):
+                updated[name] = replace(own, passed=(*own.passed, *sorted(new_drops)))
         if updated and not session.host.caught_up():
             return False
         if updated:
@@ -142,6 +147,7 @@ class RuntimeTables:
         is_new_file = state.table_names is None
         for name in [name for name, own in known.items() if own.objects and name not in self._objects]:
             is_covered = peer_sql.matches(session.options.profile.create, name)
+            # It is still in the file but has stopped syncing, or the profile has changed.
             no_longer_tracked = fold_case(name) in session.present or not is_covered
             was_renamed = name not in bound
             may_be_backup = known[name].since == state.position.count  # no checkout since the table was created
@@ -174,6 +180,7 @@ class RuntimeTables:
         self, workspace: Workspace, state: FileState, name: str, others: _MemberTables
     ) -> Iterable[bytes]:
         """Return a new origin if the application has created the table here, or else that of the table it copies."""
+        # A file that was adopted empty has got its tables from the members.
         if self._was_created_here(state, name, others) and not self._session.options.was_empty:
             return [workspace.context.env.random_bytes(ORIGIN_BYTES)]
         if others.existing:
@@ -183,6 +190,7 @@ class RuntimeTables:
     def _was_created_here(self, state: FileState, name: str, others: _MemberTables) -> bool:
         """Return whether a table without an origin is this device's own, rather than one that other files have too."""
         if state.table_names is None:  # just adopted: only a database that is no copy of the mesh's has its own tables
+            # NEW is a fresh database whose rows give way to the mesh's, and MERGE one that was used separately.
             differs_from_mesh = state.existing is Existing.NEW and not self._has_definition(name, others.sources)
             return differs_from_mesh or state.existing is Existing.MERGE
         was_dropped_before = name in state.runtime_tables
@@ -203,7 +211,11 @@ class RuntimeTables:
     # --- After signing
 
     def follow(self, db: sqlite3.Connection) -> None:
-        """Publish the application's drops, and create the members' tables. Raises FileChangedError if it has."""
+        """Publish the application's drops, and create the members' tables.
+
+        Raises FileChangedError after changing the file's schema. Sets `problem` if a table cannot be created, or this
+        device's user has not accepted its name pattern.
+        """
         session, known = self._session, self._session.state.runtime_tables
         if dropped := [name for name, own in known.items() if own.objects and name not in self._objects]:
             session.update(partial(self._record_drops, dropped))
@@ -247,17 +259,20 @@ class RuntimeTables:
         return None
 
     def _create(self, db: sqlite3.Connection, sources: Mapping[str, Creation]) -> str:
-        """Create the tables that can be, and raise FileChangedError. If none can, return why."""
+        """Create as many of the members' tables as possible, and raise FileChangedError. If all fail, return why."""
         session, refusals = self._session, dict[str, str]()
 
         def job(workspace: Workspace, state: FileState) -> None:
+            # Only new tables take the origins. A table in `_objects` has merely gained an index or trigger.
             for name in sources.keys() - refusals.keys() - self._objects.keys():
                 own = state.runtime_tables.get(name, RuntimeTable())
                 state.runtime_tables[name] = replace(own, origins=sources[name].origins)
                 for no in (no for no, binding in workspace.bindings.items() if binding.name == name):
-                    bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH, only=no)  # it lacks the base's rows
+                    # An earlier table had this name. Its rows must not count as deleted from the new, empty one.
+                    bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH, only=no)
 
         with session.verified(db, write=True):
+            # A member's SQL must not reach what does not sync.
             private = peer_sql.private_names(db, {table.app.name for table in session.tables})
             for name, source in sources.items():
                 try:
@@ -289,7 +304,7 @@ class RuntimeTables:
     # --- After checkout
 
     def drop_emptied(self, db: sqlite3.Connection) -> bool:
-        """Drop the tables that a member has dropped, if nothing is left in them. Raises FileChangedError if it has.
+        """Drop the tables that a member has dropped, if nothing is left in them. Raises FileChangedError after a drop.
 
         Return False if that must wait for a peer, because the rows that name a table should leave the file first.
         """
@@ -348,19 +363,23 @@ class RuntimeTables:
 
     def _read_members(self, workspace: Workspace, state: FileState) -> dict[str, _MemberTables]:
         """Return the members' existing and dropped tables by name. A drop on any device ends all copies of a table."""
-        session, found = self._session, defaultdict[str, _MemberTables](_MemberTables)
+        session, by_name = self._session, defaultdict[str, _MemberTables](_MemberTables)
         for name, creation, is_source in self._published(workspace):
-            found[name].existing += [creation] if creation.origins else []
-            found[name].sources += [creation] if is_source else []
-            found[name].dropped.update(creation.dropped, state.runtime_tables.get(name, RuntimeTable()).dropped)
-        for others in found.values():
+            by_name[name].existing += [creation] if creation.origins else []
+            by_name[name].sources += [creation] if is_source else []
+            by_name[name].dropped.update(creation.dropped, state.runtime_tables.get(name, RuntimeTable()).dropped)
+        for others in by_name.values():
             others.dropped = _with_linked(others.dropped, others.existing)
             others.existing = [each for each in others.existing if others.dropped.isdisjoint(each.origins)]
             others.sources = [each for each in others.sources if each in others.existing]
-        return {name: others for name, others in found.items() if not session.options.profile.is_local(name)}
+        return {name: others for name, others in by_name.items() if not session.options.profile.is_local(name)}
 
     def _published(self, workspace: Workspace) -> Iterator[tuple[str, Creation, bool]]:
-        """Yield the tables of the members that may write, and whether each may be created here."""
+        """Yield the name and creation record of each run-time table of the other members that may write.
+
+        The third item says whether its SQL may be run here. It must come from the member's copy of this file, at no
+        other version, and have been small enough to publish.
+        """
         session, context, mesh = self._session, workspace.context, workspace.mesh
         for (schema, _), defined in mesh.tables.items():
             for site, definition in defined.by_site.items() if schema == session.options.schema else ():
@@ -384,6 +403,7 @@ class RuntimeTables:
         }
         for no in (no for no, binding in workspace.bindings.items() if binding.name in creations):
             entry = context.tables.numbered(tx, no)
+            # This device's published definition, which is replaced only if its creation record has changed.
             own = schema_records.definition_by(tx, context.site, entry.schema, entry.name)
             if own and own.file and own.file.creation != (creation := creations.get(own.file.name)):
                 publish(context, tx, replace(own, file=replace(own.file, creation=creation)))
@@ -401,7 +421,7 @@ def _as_dropped(table: RuntimeTable) -> RuntimeTable:
 
 
 def _with_linked(origins: set[bytes], creations: list[Creation]) -> set[bytes]:
-    """Add the origins that some device takes for the same table as one of these."""
+    """Return `origins` and, transitively, every origin that one of `creations` lists together with them."""
     while more := {one for each in creations if origins.intersection(each.origins) for one in each.origins} - origins:
         origins = origins | more
     return origins
@@ -419,13 +439,17 @@ def _within_limit(objects: tuple[SchemaObject, ...]) -> tuple[SchemaObject, ...]
 
 
 def _deletes(workspace: Workspace, table_no: int) -> Iterator[tuple[int, LocalChange]]:
-    """Yield a delete for each row that a dropped table had, unless it has a write that the file never showed."""
+    """Yield a delete for each row that a dropped table had, unless it has a write that the file never showed.
+
+    Each comes with the time at which to sign it.
+    """
     tx, context, after = workspace.tx, workspace.context, b""
     entry = context.tables.numbered(tx, table_no)
     versions = workspace.mesh.versions
     is_behind = versions.any_ahead_of(workspace.version)  # a newer version's writes wait outside the queue
     queued = {key for no, key in pending_rows.of_file(tx, workspace.file_no) if no == table_no}
     while page := base_rows.page(tx, table_no, after, PAGE_ROWS):
+        # A duplicate counts as shown, because another row stood for it in the file.
         shown = [key for key, base in page if base.hidden in (Hidden.NO, Hidden.DUPLICATE)]
         for key, (state, _) in row_states.load(tx, table_no, shown).items():
             is_own = all(rank[SITE_OF_RANK] == context.site for rank in (state.upsert, *state.columns.values()) if rank)

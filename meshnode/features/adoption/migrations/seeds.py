@@ -20,7 +20,7 @@ _encode = msgspec.msgpack.Encoder(
 
 
 class Seeds:
-    """The rows of numbered tables that came with a migration and are not in the file, by their first contents."""
+    """The rows that other devices' migrations have inserted and this file lacks, indexed by their inserted values."""
 
     def __init__(self) -> None:
         self._keys: dict[int, dict[bytes, list[Values]]] = {}
@@ -40,12 +40,13 @@ def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
         " AND NOT EXISTS (SELECT 1 FROM meshnode_base WHERE table_no = r.table_no AND key = r.key)",
         (table.no,),
     )
-    provenance, found = workspace.provenance(table), dict[bytes, list[Values]]()
+    provenance, keys = workspace.provenance(table), dict[bytes, list[Values]]()
     for _, events in whole_rows.histories(workspace.tx, table.no, [key for (key,) in absent]):
-        birth = events[0] if events and provenance.came_with_migration(events[0].rank) else None
-        if birth and birth.columns is not None and provenance.order(birth.rank) is not Order.OLDER:
-            found.setdefault(_digest(table, dict(birth.columns)), []).append(dict(birth.key or {}))
-    return found
+        insert = events[0] if events and provenance.came_with_migration(events[0].rank) else None
+        # A row from an older version than the file's came with an earlier migration than the one that just ran.
+        if insert and insert.columns is not None and provenance.order(insert.rank) is not Order.OLDER:
+            keys.setdefault(_digest(table, dict(insert.columns)), []).append(dict(insert.key or {}))
+    return keys
 
 
 def _digest(table: BoundTable, values: Values) -> bytes:

@@ -64,7 +64,10 @@ def add(
     bindings: Iterable[Binding],
     mesh: MeshSchema,
 ) -> FileOptions:
-    """Return the options with more stated renames. `tables` are the file's. Raises UsageError."""
+    """Return the options with more stated renames. `tables` are the file's. Raises UsageError.
+
+    `renames` maps `TABLE` or `TABLE.COLUMN` to its new name, or to "" if it was dropped.
+    """
     known = _KnownTables(options.schema, tables, bindings, mesh)
     stated = {**options.stated_renames, **renames}
     pairs = [*stated.items(), *options.renamed.items()]
@@ -77,5 +80,6 @@ def add(
             problem = f"another rename to {quoted(new)} was stated"
         if problem:
             raise UsageError(f"invalid rename {quoted(f'{old}={new}')}: {problem}")
+    # A table that has been renamed already leaves the list under its old name.
     gone = {old for old, new in renames.items() if new in known.in_file and old not in known.in_file}
     return replace(options, stated_renames=stated, tables=[name for name in options.tables if name not in gone])

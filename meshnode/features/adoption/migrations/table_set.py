@@ -1,6 +1,10 @@
 """Keep the list of a file's synced tables up to date as the application adds, renames and drops tables.
 
 A *ledger* is the table in which a migration tool lists what it has run. It describes one file, so it never syncs.
+
+A table keeps its first name in the mesh, its *replicated* name. `options.renamed` maps present names to those, and
+`options.stated_renames` maps old names to the new ones that the user has stated. In a file that is adopted `whole`, new
+tables sync too. A table with `Scan.MATCH` has yet to have its rows matched with the store's.
 """
 
 from __future__ import annotations
@@ -39,10 +43,12 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     options = session.options
     names = {name for name in schema.application_tables(db) if isinstance(name, str)}
     local = {name: _why_local(options, name) for name in sorted(names.difference(options.tables))}
+    # A scratch table is the temporary copy that a migration makes while it rebuilds a table.
     unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not ledgers.is_scratch(name)]
     new, unfit = schema.describe(db, unknown, options.profile)
     renames = _find_renames(session, db, catalog, new, names)
     added = [table for table in new if table.name not in renames.values()]
+    # In a file that an earlier release adopted, a table whose key may be null stays local.
     added = [table for table in added if options.whole and (options.nullable_keys or not table.has_nullable_key)]
     # A table whose parent cannot sync stays local, and so in turn do its children.
     while lacking := missing_parents(db, [table.name for table in added], unfit, options.profile):
@@ -58,6 +64,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
             adopted_files.save(workspace.tx, file.path, after, state)
         return refused
 
+    # The options can change only if a table has appeared or gone.
     local.update(session.update(job) if new or not names.issuperset(options.tables) else {})
     return {name: reason for name, reason in {**local, **unfit}.items() if name not in session.options.tables}
 
@@ -65,6 +72,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
 def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFile) -> None:
     """Match a table that was adopted as new with its replicated table, if a member or the user says it was renamed."""
     context, tx, options = workspace.context, workspace.tx, file.options
+    # From new name to replicated name. A name with a dot is a column's.
     stated = {new: options.renamed.get(old, old) for old, new in options.stated_renames.items() if "." not in old}
     for name, replicated in {**workspace.mesh.renamed(options.schema), **stated}.items():
         bound = {each.name: no for no, each in workspace.bindings.items()}
@@ -78,6 +86,7 @@ def follow_late_renames(workspace: Workspace, state: FileState, file: AdoptedFil
         if former in bound:
             bindings.unbind(context, tx, bound[former], unregister=False)
         # If the file has synced the former table, its rows are a copy of the mesh's. Otherwise the user must say.
+        # `existing` applies to the whole file, so it stays as it is while another table is being matched.
         if all(each.scan is not Scan.MATCH for each in workspace.bindings.values()):
             state.existing = Existing.COPY if former in bound else Existing.ASK
         state.awaits_peer = True
@@ -114,20 +123,21 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
 
 
 def _follow_ledgers(session: Session, db: sqlite3.Connection) -> None:
-    """Record the file's new ledgers."""
+    """Record the file's new ledgers, and stop syncing any table that proves to be one before it is matched."""
+    # The migrations that members have run help to recognize a table that lists them.
     steps = session.run(lambda each: {step for version in each.mesh.versions.by_id.values() for step in version.steps})
     matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
-    found = ledgers.with_new_ledgers(db, session.options, steps, set(session.options.tables) - matched)
+    updated = ledgers.with_new_ledgers(db, session.options, steps, set(session.options.tables) - matched)
 
     def job(workspace: Workspace, state: FileState) -> None:
         file = session.read_file(workspace.tx)
         for no, binding in workspace.bindings.items():
             # Taken for data at first, but a ledger.
-            if binding.name in file.options.tables and binding.name not in found.tables:
+            if binding.name in file.options.tables and binding.name not in updated.tables:
                 bindings.unbind(workspace.context, workspace.tx, no, unregister=True)
-        adopted_files.save(workspace.tx, file.path, found, state)
+        adopted_files.save(workspace.tx, file.path, updated, state)
 
-    if found != session.options:
+    if updated != session.options:
         session.update(job)
 
 
@@ -141,7 +151,10 @@ def _why_local(options: FileOptions, name: str) -> str:
 def _find_renames(
     session: Session, db: sqlite3.Connection, catalog: Catalog, new: Sequence[AppTable], names: Collection[str]
 ) -> dict[str, str]:
-    """Return the new name of each synced table that has one. Equal rows count only where nothing else is known."""
+    """Return the new name of each synced table that has been renamed, by its old name.
+
+    `new` has the tables that do not sync yet, and `names` every table in the file.
+    """
     options, renames = session.options, dict[str, str]()
     members_renames = session.run(lambda workspace: workspace.mesh.renamed(options.schema)) if new else {}
 
@@ -166,6 +179,7 @@ def _find_renames(
 
     # Try every pair by the stronger evidence first, and only then by comparing rows.
     for by_rows, table, (no, binding) in product((False, True), new, session.bindings.items()):
+        # Each table is in at most one rename. `created` tables are the node's, not the application's.
         is_free = binding.name not in (*renames, *options.created, table.name) and table.name not in renames.values()
         if is_free and is_renamed(table, no, binding, by_rows=by_rows):
             renames[binding.name] = table.name
@@ -173,7 +187,7 @@ def _find_renames(
 
 
 def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, str]) -> FileOptions:
-    """Bind the renamed tables to the replicated tables that they had before."""
+    """Bind renamed tables to their replicated tables, and return the options. `renames` maps old names to new."""
 
     def now(name: str) -> str:
         return renames.get(name, name)
@@ -193,7 +207,10 @@ def _rename(workspace: Workspace, options: FileOptions, renames: Mapping[str, st
 def _adopt_new_tables(
     workspace: Workspace, state: FileState, options: FileOptions, tables: Sequence[AppTable], names: Collection[str]
 ) -> tuple[FileOptions, dict[str, str]]:
-    """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local."""
+    """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local.
+
+    `tables` are the new ones, and `names` has every table in the file.
+    """
     context, tx, refused = workspace.context, workspace.tx, {}
     options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
     # A table that the user kept local has vanished. A new one may have its rows, which must not sync by accident.
@@ -207,7 +224,7 @@ def _adopt_new_tables(
     members_renames = {
         name: replicated
         for name, replicated in workspace.mesh.renamed(options.schema).items()
-        if options.stated_renames.get(replicated, name) == name
+        if options.stated_renames.get(replicated, name) == name  # unless the user has stated another name
     }
     for table in tables:
         wanted = replace(options, tables=[*options.tables, table.name])

@@ -91,6 +91,7 @@ class Versions:
         self._orders: dict[tuple[AppVersion, AppVersion], Order] = {}
         steps = (pair for periods in self._periods.values() for pair in pairwise(periods))
         for (old, _), (new, change) in sorted(steps, key=lambda pair: pair[1].change.issued):
+            # Skip a pair whose order is known already, so that a downgrade cannot reverse it.
             if old and new and change.migrated and not (self._leads_to(old, new) or self._leads_to(new, old)):
                 self._upgrades.append((old, new))
 
@@ -116,7 +117,10 @@ class Versions:
         return next((each for each in reversed(versions) if each != versions[-1]), None)
 
     def shared_upgrades(self, site: bytes, file: int) -> Iterator[tuple[Period, bytes, Period]]:
-        """Yield each upgrade of a file with every other member's upgrade that ran some of the same migrations."""
+        """Yield each upgrade of a file with every other member's upgrade that ran some of the same migrations.
+
+        Each item has the period that `site`'s upgrade began, the other member's site, and that member's period.
+        """
         for before, own in self._upgrades_of(site, file):
             for other_site, other_file in self._periods:
                 for other_before, other in self._upgrades_of(other_site, other_file) if other_site != site else ():
