@@ -232,30 +232,15 @@ def _overhead(folder: Path, options: argparse.Namespace) -> Figures:
         adopting = _cpu_s(lambda _: (node.adopt_file(path, schema="app"), node.wait_synced()), 1) / rows
         unrelated = spaced(lambda number: node.put("plain", {"id": number}, {"title": "second"}))
         captured = spaced(lambda number: app.execute(UPDATE, (f"write {number}", 1 + number % rows)))
-        _leave_wal_mode(app)
-        journaled = spaced(lambda number: app.execute(UPDATE, (f"again {number}", 1 + number % rows)))
     pairs = {
         "adopting a row": (adopting, batched),
         "captured write": (captured, put),
-        "captured write, rollback journal": (journaled, put),
         "unrelated put": (unrelated, put),
     }
     return {
         name: {"cpu_ms": cost * 1e3, "baseline_cpu_ms": baseline * 1e3, "ratio": cost / baseline}
         for name, (cost, baseline) in pairs.items()
     }
-
-
-def _leave_wal_mode(app: sqlite3.Connection) -> None:
-    """Switch to a rollback journal, which SQLite refuses while the node has the file open."""
-    while True:
-        try:
-            app.execute("PRAGMA journal_mode = DELETE").fetchall()
-            return
-        except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
-                raise
-            time.sleep(PAUSE_S)
 
 
 def _cpu_s(work: Callable[[int], object], times: int) -> float:

@@ -2,8 +2,8 @@
 
 A *round* signs the application's new writes, and writes other devices' changes to the file.
 
-Even a round with nothing to do usually opens the file, which is costly. So the follower wakes only for changes that
-concern its file, and polls only while a commit may still be invisible.
+Each round opens the file, and SQLite then parses its whole schema, which costs about as much as signing a write. So the
+follower wakes only for changes that concern its file, and polls only while a commit may still be invisible.
 """
 
 from __future__ import annotations
@@ -39,7 +39,6 @@ _POLLS_S: Final = (0.005, 0.02, 0.08, 0.3, 1.0)
 _QUICK_POLLS: Final = 3  # these are left out once the only write has been found
 _QUIET_POLLS: Final = 2  # after this many, earlier writes are unlikely to be still on their way
 _IDLE_S: Final = 60.0
-_KEEP_OPEN_S: Final = 0.5  # how long an idle connection waits for the next write
 _MAX_REST_S: Final = 0.1
 _CLOCK_TICK_S: Final = 0.02  # a timer may fire this early on Windows
 
@@ -129,26 +128,19 @@ class Follower:
         self.last_step = Step()
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
-        self._close_timer: asyncio.TimerHandle | None = None  # pending only between rounds
 
-    async def step(self, *, thorough: bool = True, keep_open: bool = False) -> Step:
+    async def step(self, *, thorough: bool = True) -> Step:
         """Run one round, and log a new problem.
 
         Unless it is `thorough`, the round skips the store's side if `store_version` is what it was when a round last
-        left no work. That version misses some rare changes. `keep_open` lets the next round reuse the connection.
+        left no work. That version misses some rare changes.
         """
         async with self.lock:
             version = self.host.store_version()
             synced_version = self._synced_version
             self._synced_version = None
-            work = partial(
-                self.copy.step, store_unchanged=version == synced_version and not thorough, keep_open=keep_open
-            )
-            if self._close_timer is not None:
-                self._close_timer.cancel()
+            work = partial(self.copy.step, store_unchanged=version == synced_version and not thorough)
             step = Step() if self._closed else await self.host.run(work)
-            if keep_open:
-                self._close_timer = asyncio.get_running_loop().call_later(_KEEP_OPEN_S, self.copy.session.access.close)
             self._synced_version = version if step == Step() else None
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
@@ -180,7 +172,6 @@ class Follower:
     async def suspended(self) -> AsyncIterator[None]:
         """Run no rounds during the block, and continue afterwards as after a restart."""
         async with self.lock:
-            self.copy.session.access.close()
             try:
                 yield
             finally:
@@ -191,7 +182,6 @@ class Follower:
         """Wait for the current round, and run no more."""
         async with self.lock:
             self._closed = True
-            self.copy.session.access.close()
 
     async def follow(self) -> None:
         """Keep the file and the store in step until cancelled."""
@@ -202,7 +192,6 @@ class Follower:
                 await self._follow(watch, wake)
         finally:
             relay.cancel()
-            self.copy.session.access.close()
 
     async def _follow(self, watch: DatabaseWatch, wake: asyncio.Event) -> None:
         """Run a round after every change, and then at growing intervals in case a commit was not visible yet."""
@@ -212,7 +201,7 @@ class Follower:
             seen = self._observe(watch)
             signed = self.copy.signed
             begun = time.monotonic()
-            step = await self.step(thorough=thorough, keep_open=True)
+            step = await self.step(thorough=thorough)
             took_s = time.monotonic() - begun
             if step.wait is Wait.CLOSE:  # no write can end this, and closing a file does not change it
                 await asyncio.sleep(self._quiet_in_s() or CAPTURE_RETRY_S)

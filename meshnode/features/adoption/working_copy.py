@@ -149,21 +149,18 @@ class WorkingCopy:
         """Triggers of the application that cannot run at checkout."""
         return self._preparation.warnings
 
-    def step(self, *, store_unchanged: bool = False, keep_open: bool = False) -> Step:
+    def step(self, *, store_unchanged: bool = False) -> Step:
         """Do a bounded amount of work. The file is closed afterwards, so the application can lock or replace it.
 
         `store_unchanged` says that the last round left no work, and that the store has nothing new for the file.
-        With `keep_open`, such a round may leave a connection that holds no lock, until `FileAccess.close`.
         """
         self.session.inode = app_file.inode(self._path)  # before opening, so that a later replacement is noticed
         asked = None
         try:
             if not self.session.mesh_id:  # the options are not loaded yet
                 self.session.update(lambda _workspace, _state: None)
-            is_same_file = self.session.inode == self.session.state.inode  # the snapshot checks the rest
-            only_writes = store_unchanged and is_same_file
-            with self.session.access.open(self.session.options.profile.access, reuse=keep_open and only_writes) as db:
-                step = self._step(db, only_writes=only_writes)
+            with self.session.access.open(self.session.options.profile.access) as db:
+                step = self._step(db, store_unchanged=store_unchanged)
         except FileChangedError:
             return Step(more=True)
         except InUseError:
@@ -179,13 +176,11 @@ class WorkingCopy:
             self.session.record_problem(step.problem, step.wait, asked)
         return step
 
-    def _step(self, db: sqlite3.Connection, *, only_writes: bool) -> Step:
-        """Run one round on the open file, in the order of the table above.
-
-        `only_writes` means that only the application's writes can be new since the last round.
-        """
+    def _step(self, db: sqlite3.Connection, *, store_unchanged: bool) -> Step:
+        """Run one round on the open file, in the order of the table above."""
         session = self.session
         define_collations(db, session.options.profile.collations)
+        only_writes = store_unchanged and session.inode == session.state.inode  # the snapshot checks the rest
         if not only_writes:
             self._preparation.run(db, self._sign_all)
             self._roots.follow(db)

@@ -1,9 +1,6 @@
 """A round does only the work that the file and the store give it, and an API write waits only for its own tables."""
 
-import os
-import shutil
 import sqlite3
-import sys
 from contextlib import closing
 from copy import copy, deepcopy
 
@@ -14,7 +11,6 @@ from support.working_copies import Killed, adopted, agreed
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.sync import base_rows, checkout, signing
 from meshnode.features.adoption.working_copy import Step, WorkingCopy
 from meshnode.home.directory import Home
@@ -57,38 +53,6 @@ def test_a_migration_is_noticed_although_the_store_is_unchanged(tmp_path):
     a.do("INSERT INTO u VALUES ('k', 'y', 'z')")
     assert a.copy.step(store_unchanged=True).more
     assert agreed([a, b], "SELECT c FROM u") == [("z",)]
-
-
-def capture_and_keep_open(device):
-    return device.copy.step(store_unchanged=True, keep_open=True)
-
-
-@pytest.mark.parametrize("mode", ["delete", "wal"])
-def test_a_series_of_writes_shares_a_connection_only_if_it_blocks_nothing(mode, tmp_path, monkeypatch):
-    (a,) = adopted(tmp_path, TABLES, count=1)
-    a.do(f"PRAGMA journal_mode = {mode}"), a.settle()
-    opened, open_file = [], app_file.open_file
-    monkeypatch.setattr(app_file, "open_file", lambda path: opened.append(path) or open_file(path))
-    with closing(a.copy.session.access):
-        for _ in range(3):
-            a.do("INSERT INTO t (a) VALUES ('x')")
-            assert capture_and_keep_open(a) == Step()
-        a.do("PRAGMA journal_mode = delete; VACUUM")  # both need the file to themselves
-    assert len(a.signed()) == 3
-    assert len(opened) == (3 if mode == "wal" or sys.platform == "win32" else 1)
-
-
-@pytest.mark.parametrize("restore", [os.replace, shutil.copyfile])
-def test_a_shared_connection_notices_a_restored_file(restore, tmp_path):
-    a, b = adopted(tmp_path, TABLES)
-    a.do("PRAGMA journal_mode = delete"), a.settle()
-    backup = shutil.copy(a.path, tmp_path / "backup.db")
-    a.do("INSERT INTO u VALUES ('1', 'before')")
-    assert capture_and_keep_open(a) == Step()
-    restore(backup, a.path)
-    a.do("INSERT INTO u VALUES ('2', 'after')")  # the file's change counter is now as the connection last saw it
-    assert capture_and_keep_open(a).more
-    assert agreed([a, b], ROWS + " ORDER BY a") == [("after",), ("before",)]
 
 
 def test_only_changes_to_a_files_tables_count_as_news_for_it(tmp_path):

@@ -1,17 +1,12 @@
-"""Open an application's file for each round without getting in the application's way.
+"""Stay out of the way of an application that caches its rows, or that fails if it finds its file locked.
 
-Some applications cache their rows, or fail if they find their file locked. Such a file is used only while no other
-program has it open. Even a read takes a lock, so capture waits too.
-
-Any other file is used alongside its application. Opening it costs about as much as signing a write, because SQLite
-parses the whole schema. So a series of writes shares one connection, but only where an idle connection blocks nothing.
+Such a file is used only while no other program has it open. Even a read takes a lock, so capture waits too.
 """
 
 from __future__ import annotations
 
 import math
 import sqlite3
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -64,15 +59,6 @@ def open_adopted(path: Path, file: AdoptedFile) -> AbstractContextManager[sqlite
     return open_if_closed(path, Timing().lease_s) if must_be_closed(file) else app_file.open_file(path)
 
 
-def _can_stay_open(db: sqlite3.Connection) -> bool:
-    """Return whether a connection can wait for the next round without blocking the application."""
-    if sys.platform == "win32":  # an open file cannot be replaced or deleted
-        return False
-    if db.total_changes:  # a checkout has replaced the connection's triggers
-        return False
-    return db.execute("PRAGMA main.journal_mode").fetchall() != [("wal",)]  # there, even an idle one holds a lock
-
-
 class FileAccess:
     """Decides when the rounds of one file may open it."""
 
@@ -84,56 +70,30 @@ class FileAccess:
         self._is_open = False
         self._stamp: object = None  # the file's inode, size and mtime when last seen, to notice writes
         self._since = -math.inf  # when the file was first seen open, or closed with this stamp
-        self._idle: tuple[sqlite3.Connection, ExitStack] | None = None  # a connection left open, and what closes it
 
     @property
     def quiet_in_s(self) -> float | None:
         """How much longer the file must stay closed and unchanged, or None if it is open."""
         return None if self._is_open else max(0.0, self._since + self._timing.quiet_s - time.monotonic())
 
-    def open(self, access: Access, *, reuse: bool = False) -> AbstractContextManager[sqlite3.Connection]:
-        """Open the file for a round. Raises InUseError.
-
-        Consecutive rounds with `reuse` may share a connection. The caller must know that the path still names the
-        same file, and must call `close` after the last one.
-        """
-        if not reuse or access is Access.WHEN_CLOSED:
-            self.close()
+    def open(self, access: Access) -> AbstractContextManager[sqlite3.Connection]:
+        """Open the file for a round. Raises InUseError."""
         # An exclusive lock makes even a `LIVE` file wait until it is closed. Check now and then whether that has ended.
         if access is Access.LIVE and self._is_open and time.monotonic() >= self._since + self._timing.quiet_s:
             self._check_still_exclusive()
         self.is_alone = access is Access.WHEN_CLOSED or time.monotonic() < self._exclusive_until
-        return self._open_when_quiet() if self.is_alone else self._open_shared(reuse=reuse)
-
-    def close(self) -> None:
-        """Close the connection that the last round left open, if any."""
-        if (idle := self._idle) is not None:
-            self._idle = None
-            _, cleanup = idle
-            cleanup.close()
+        return self._open_when_quiet() if self.is_alone else self._open_shared()
 
     @contextmanager
-    def _open_shared(self, *, reuse: bool) -> Iterator[sqlite3.Connection]:
+    def _open_shared(self) -> Iterator[sqlite3.Connection]:
         """Open the file alongside the application. If it is locked, check whether it must be closed from now on."""
         self._is_open, self._stamp, self._since = False, None, -math.inf
         try:
-            db, cleanup = self._take_connection()
-            with cleanup:
+            with app_file.open_file(self._path) as db:
                 yield db
-                if reuse and _can_stay_open(db):
-                    db.execute("PRAGMA shrink_memory")  # SQLite might trust cached pages after a copy over the file
-                    self._idle = db, cleanup.pop_all()
         except BusyError:
             self._check_lock()
             raise
-
-    def _take_connection(self) -> tuple[sqlite3.Connection, ExitStack]:
-        """Return the idle connection or a new one, and what closes it."""
-        if (idle := self._idle) is not None:
-            self._idle = None
-            return idle
-        cleanup = ExitStack()
-        return cleanup.enter_context(app_file.open_file(self._path)), cleanup
 
     @contextmanager
     def _open_when_quiet(self) -> Iterator[sqlite3.Connection]:

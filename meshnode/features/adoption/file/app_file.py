@@ -75,9 +75,7 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
         raise NotFoundError(f"there is no database {path}")
     end_lease()
     try:
-        uri = sqlite_uri(path, "rw")
-        db = sqlite3.connect(uri, uri=True, timeout=busy_s, isolation_level=None, check_same_thread=False)
-        with closing(db):
+        with closing(sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=busy_s, isolation_level=None)) as db:
             db.text_factory = read_text
             db.execute("PRAGMA foreign_keys = OFF")
             flush_fully(db)
