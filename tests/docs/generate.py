@@ -141,7 +141,7 @@ def is_internal(cls, name):
 
 
 def is_derived(function):
-    return function.__code__.co_filename.endswith("blocking_methods.py")
+    return function.__code__.co_qualname.startswith(("blocking.", "blocking_stream."))
 
 
 def fields(cls):

@@ -48,7 +48,7 @@ def take(node: Node, path: Path) -> IntakeView:
                 assert isinstance(part, Watermarks)
                 ingest.apply_watermarks_untrusted(context, peer, part.entries)
             elif frame.no < intake.begun.next:
-                intake.repeat(frame)
+                intake.count_repeated(frame)
             else:
                 settle = intake.total.settled
                 intake.total.add(ingest.commit_frame(context, peer, opened.epoch, frame, checked, settle=settle))
