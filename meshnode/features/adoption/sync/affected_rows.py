@@ -14,6 +14,9 @@ All other parents are shown whatever happens in the region, and are passed as se
 which children it needs, so it grows until it is complete. Each time it takes their descendants too, up to twice its
 size, which keeps a long chain from being decided once for each of its rows.
 
+A *group* is a set of tables that refer to each other in a circle, or else one table. A row's `aliases` are the claims
+that it had before its references were redirected. `row[0]` is a row's table number, and `row[1]` its encoded key.
+
 A row is *disturbed* if a clash hid it or *mapped* its key, giving it another in the file than in the mesh, at some
 point while it was last decided.
 """
@@ -106,7 +109,11 @@ def missing_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Ref
 
 
 class _Region:
-    """The rows of one group of tables that must be decided together."""
+    """The rows of one group of tables that must be decided together.
+
+    `rows` has each one's stored base and the base to decide. `changes` has the same for the rows that the store
+    changed.
+    """
 
     def __init__(self, workspace: Workspace, group: frozenset[int], changes: Mapping[RowId, Change]) -> None:
         self.rows: dict[RowId, Change] = {}
@@ -178,8 +185,8 @@ class _Region:
         """Add whole generations of descendants to some rows, until there are `enough` rows or no more."""
         found = dict.fromkeys(rows)
         while rows and len(found) < enough:
-            names = ((row[0], claim) for row, base in self._load(rows) for claim in (*base.claims, *base.aliases))
-            rows = [row for row in self._outside(self._children(names)) if row not in found]
+            claims = ((row[0], claim) for row, base in self._load(rows) for claim in (*base.claims, *base.aliases))
+            rows = [row for row in self._outside(self._children(claims)) if row not in found]
             found.update(dict.fromkeys(rows))
         return list(found)
 
@@ -217,7 +224,7 @@ class _Region:
         """
         table = self._workspace.tables[row[0]].app
         if not any(each.parent == table.name for each in self._references):
-            return set()
+            return set()  # no foreign key refers to the table
         return set(filter(None, [table.uniques[0].claim(table.key_of(key_of(row[1])))]))
 
     def _load_parents(self, rows: Iterable[tuple[RowId, BaseRow]]) -> dict[RowId, BaseRow]:
@@ -263,19 +270,26 @@ class _Region:
         return [row for row in dict.fromkeys(rows) if row[0] in self._group and row not in self.rows]
 
     def _linked(self, claims: Iterable[tuple[int, bytes]], first: Role, last: Role) -> list[RowId]:
-        """Return the file's rows that have a role from `first` to `last` for one of these unique values."""
+        """Return the file's rows that have a role from `first` to `last` for one of these unique values.
+
+        The roles are ordered: a row had the value (ALIAS), has it (HOLDER), wants it (RIVAL), or refers to it (CHILD).
+        """
         pages = by_table(sorted(claims)).items()
         found = (row for no, page in pages for row in base_rows.linked_to_any(self._tx, no, page, first, last))
         return [row for row in dict.fromkeys(found) if row[0] in self._workspace.tables]
 
     def _load(self, rows: Iterable[RowId]) -> Iterator[tuple[RowId, BaseRow]]:
+        """Yield each of these rows that has a stored base, with that base."""
         for no, keys in by_table(rows).items():
             yield from (((no, key), base) for key, base in base_rows.stream(self._tx, no, keys))
 
 
 @lru_cache(maxsize=16)
 def _groups(parents: tuple[tuple[int, frozenset[int]], ...]) -> list[frozenset[int]]:
-    """Return the groups of tables that refer to each other, parents first."""
+    """Return the groups of tables that refer to each other, parents first.
+
+    `parents` pairs each table's number with the numbers of the tables that it refers to.
+    """
     parents_of, ancestors = dict(parents), dict[int, set[int]]()
     for table in parents_of:
         found, todo = {table}, [table]

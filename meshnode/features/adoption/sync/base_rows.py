@@ -164,8 +164,8 @@ def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow |
     """Store or remove base rows and index them. Each change is a distinct row, its stored base and its new one."""
     removed = []
     stored = []
-    unlinked = list[tuple[object, ...]]()
-    added = list[tuple[object, ...]]()
+    stale_entries = list[tuple[object, ...]]()
+    new_entries = list[tuple[object, ...]]()
     for row, before, after in changes:
         if after is None:
             removed.append(row)
@@ -173,16 +173,16 @@ def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow |
             stored.append((*row, _encode(after)))
         if before is None or after is None or _indexed_fields(before) != _indexed_fields(after):
             old, new = _index_entries(row, before), _index_entries(row, after)
-            unlinked += old - new
-            added += new - old
+            stale_entries += old - new
+            new_entries += new - old
     for sql, rows in (
         ("DELETE FROM meshnode_base WHERE table_no = ? AND key = ?", removed),
         ("INSERT OR REPLACE INTO meshnode_base VALUES (?, ?, ?)", stored),
         (
             "DELETE FROM meshnode_claims WHERE (table_no, claim, role, row_table_no, row_key) = (?, ?, ?, ?, ?)",
-            unlinked,
+            stale_entries,
         ),
-        ("INSERT OR IGNORE INTO meshnode_claims VALUES (?, ?, ?, ?, ?)", added),
+        ("INSERT OR IGNORE INTO meshnode_claims VALUES (?, ?, ?, ?, ?)", new_entries),
     ):
         if rows:
             tx.executemany(sql, rows)
@@ -245,7 +245,10 @@ def _indexed_fields(base: BaseRow) -> tuple[object, ...]:
 
 
 def _index_entries(row: RowId, base: BaseRow | None) -> set[tuple[object, ...]]:
-    """Return a base row's entries in `meshnode_claims`."""
+    """Return a base row's entries in `meshnode_claims`.
+
+    Each has a claim's table, the claim, the row's role for it, and the row's own table and key.
+    """
     if base is None:
         return set()
     role = int(Role.RIVAL if base.hidden else Role.HOLDER)
@@ -254,6 +257,7 @@ def _index_entries(row: RowId, base: BaseRow | None) -> set[tuple[object, ...]]:
         links.add((row[0], claim, int(Role.ALIAS), *row))
     for table_no, claim in base.parents:
         links.add((table_no, claim, int(Role.CHILD), *row))
+    # A duplicate is also indexed under the key of the row that is shown in its place.
     if base.hidden is Hidden.DUPLICATE and base.rival is not None:
         links.add((row[0], base.rival, int(Role.DUPLICATE), *row))
     return links

@@ -43,12 +43,17 @@ class Batch(NamedTuple):
 
 
 def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
-    """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
+    """Take the oldest ready rows off the queue, with every row that shares a changeset with them.
+
+    `tables` says which rows wait for a table that the file lacks.
+    """
     tx = workspace.tx
     visited_changesets: set[bytes] = set()
     # A changeset waits for its missing events, and for large values that are arriving.
     delayed = _connected(workspace, waiting_rows.in_transit(tx), _incomplete(workspace), visited_changesets)
-    if FIRST in visited_changesets:  # no row may enter the file before the replaced ones have left it
+    # FIRST is a pseudo-changeset of the rows that `--existing replace` removes. No row may enter the file before they
+    # have left it.
+    if FIRST in visited_changesets:
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)
     has_changesets = pending_rows.any_changeset(tx)
@@ -95,7 +100,10 @@ def _without_content(workspace: Workspace) -> set[RowId]:
 def _connected(
     workspace: Workspace, rows: Iterable[RowId], changesets: Iterable[bytes], seen: set[bytes]
 ) -> dict[RowId, None]:
-    """Return the given rows, those of the given changesets, and those of every changeset that shares one with them."""
+    """Return the given rows, those of the given changesets, and those of every changeset that shares one with them.
+
+    The result is an ordered set. The changesets in `seen` are skipped, and those visited are added to it.
+    """
     tx, found = workspace.tx, dict.fromkeys(rows)
     todo = [*changesets, *(each for row in found for each in pending_rows.changesets_of(tx, row))]
     while todo:
@@ -109,6 +117,7 @@ def _connected(
 def _incomplete(workspace: Workspace) -> list[bytes]:
     """Return the changesets whose missing events can still arrive, and stop waiting for the others."""
     waiting, drained = [], dict[bytes, list[tuple[bytes, Hlc]]]()
+    # `newest` is the clock and author of the latest event that has arrived.
     for changeset, newest, seen_ms in pending_rows.incomplete_changesets(workspace.tx):
         physical, logical, site = split_clock(newest)
         if site not in drained:
@@ -135,6 +144,7 @@ def _drained_peers(workspace: Workspace, site: bytes) -> list[tuple[bytes, Hlc]]
         (each.schema, each.table): each.hlc for each in watermarks.all_watermarks(workspace.tx) if each.site == site
     }
     entries = (context.tables.entry(workspace.tx, table.schema, table.name) for table in workspace.tables.values())
+    # In a table whose history this device does not accept in full, it may never reach a peer's watermark.
     file_tables = [
         (e.schema, e.name) for e in entries if context.policy.accepts_full_history(e.schema, e.name, e.table_class)
     ]
@@ -155,5 +165,5 @@ def _has_whole_changeset(peer: bytes, author: bytes, hlc: Hlc, changeset: bytes)
 
     It may not if it only relays them, and the event at `hlc` is in the middle of that changeset.
     """
-    mark = mark_of(author, hlc)
+    mark = mark_of(author, hlc)  # the event's place in its changeset, or None if it is in none
     return peer == author or mark is None or mark.changeset != changeset or mark.last

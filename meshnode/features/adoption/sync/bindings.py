@@ -203,7 +203,7 @@ def mesh_name(options: FileOptions, table: str) -> tuple[str, str]:
 
 def stated_columns(options: FileOptions, table: str) -> dict[str, str]:
     """Return the new names that the user has stated for a table's columns. An empty one says that it was dropped."""
-    names = (table, options.renamed.get(table))
+    names = (table, options.renamed.get(table))  # the user may have given its present name or its first one
     parts = ((old.rpartition("."), new) for old, new in options.stated_renames.items())
     return {column: new for (its_table, _, column), new in parts if its_table in names}
 
@@ -224,6 +224,7 @@ def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable
     schema, name = mesh_name(options, table.name)
     plain = context.tables.entry(tx, schema, name)
     keyed = context.tables.entry(tx, schema, token_name(name))
+    # A token is needed if a profile's rule renumbers the key, or if SQLite picks the ids rather than the application.
     wants_token = table.has_moving_key or (table.rowid_key and options.profile.table(table.name).ids is not Ids.OWN)
     preferred, other = (keyed, plain) if wants_token else (plain, keyed)
     if table.has_moving_key and not has_events(tx, plain.no):  # renumbering needs a token, and no row is lost by it
@@ -240,6 +241,7 @@ def _is_used(context: Context, tx: Tx, entry: TableEntry) -> bool:
 
 def is_copy(tx: Tx, entry: TableEntry) -> bool:
     """Return whether a table of the store was created from the definition of another member's file."""
+    # An unregistered table has not been created in the store.
     definitions = (each for _, each in schema_records.definitions(tx)) if entry.registered else ()
     return any((each.schema, each.table) == (entry.schema, entry.name) and each.file for each in definitions)
 
@@ -252,12 +254,12 @@ def has_events(tx: Tx, table_no: int | None) -> bool:
 
 def has_later_key_form(tx: Tx, table: BoundTable) -> bool:
     """Return whether the mesh used the table's other key form first. This scans the log."""
-    first = tx.execute(
+    earliest_event = tx.execute(
         "SELECT table_no FROM meshnode_log JOIN meshnode_tables ON no = table_no WHERE schema = ? AND name IN (?, ?)"
         " ORDER BY physical, logical, id_prefix LIMIT 1",
         (table.schema, plain_name(table.name), token_name(plain_name(table.name))),
     ).fetchone()
-    return first is not None and first[0] != table.no
+    return earliest_event is not None and earliest_event[0] != table.no
 
 
 def with_other_key_form(tx: Tx, tables: Iterable[BoundTable]) -> list[BoundTable]:
@@ -308,7 +310,10 @@ def bind(
 
 
 def _has_valid_base(context: Context, tx: Tx, table_no: int, earlier: Binding, table: AppTable) -> bool:
-    """Return whether a table has base rows, and still has the key under which they are stored."""
+    """Return whether a table has base rows, and still has the key under which they are stored.
+
+    `earlier` is its stored binding, and `table` its present definition.
+    """
     if earlier.scan is Scan.MATCH or earlier.key != list(table.key_names):
         return False
     # A new profile that renumbers rows adds a token to the key, which is possible while the table has no events.
@@ -337,7 +342,10 @@ def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
 
 
 def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, table: AppTable) -> str:
-    """Return why another table is in the way of replicating this one, or an empty string."""
+    """Return why another table is in the way of replicating this one, or an empty string.
+
+    `file_no` is the table's own file, or None if that is not adopted yet.
+    """
     entry = context.tables.named(tx, *mesh_name(options, table.name))
     sql = "SELECT path FROM meshnode_file_tables JOIN meshnode_files ON no = file_no WHERE table_no = ? AND no IS NOT ?"
     if other := tx.execute(sql, (entry.no, file_no)).fetchone():
@@ -350,7 +358,9 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
         return (
             "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
         )
+    # Compare the keys without the token, which comes last.
     key = [column.name for column in destination.key][: len(destination.key) - destination.has_token]
+    # A table that shows a file, here or at a member, can be rebuilt with the new key.
     if entry.no not in context.adopted and key != list(table.key_names) and not is_copy(tx, entry):
         return "the node has a table with the same name and another key"
     return ""
@@ -402,7 +412,7 @@ def _with_differences(new: Binding, old: Binding, trace: Mapping[str, str], *, u
         scan=Scan.REBUILT if unwatched else old.scan or scan,
         added=added,
         dropped=dropped,
-        shared=[name for name in new.columns if name in (*old.shared, *old.local)],
+        shared=[name for name in new.columns if name in (*old.shared, *old.local)],  # no longer local
         has_new_roots=old.has_new_roots or new.roots != old.roots,
         traced={name: former for name, former in traced.items() if name in added and former in dropped},
     )
@@ -435,7 +445,8 @@ def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable, st
     key.update({table.token: "INTEGER"} if table.token else {})
     columns = {name: store_type(column) for name, column in table.app.columns.items()}
     columns.update(dict.fromkeys(table.app.internal_cells, "BLOB"))
-    taken = set(map(fold_case, (*key, *columns)))  # a file that joined after a rename never had the former name
+    # Add the stated former names too. Older devices still write them, and this file may have joined after the rename.
+    taken = set(map(fold_case, (*key, *columns)))
     columns.update({old: columns[new] for old, new in stated.items() if new in columns and fold_case(old) not in taken})
     before = context.destination(tx, entry)
     if not create_store_table(tx, entry.text, key, columns) and entry.registered:

@@ -14,6 +14,9 @@ leave a *note* of each write. It names only a key, so the change is inferred fro
 
 The new values go into `BaseRow.kept`. `BaseRow.values` stays as the file last showed it, so that signing can tell which
 of the store's values the application has never seen.
+
+A changed cell is *written* if a user changed it, and *unproven* if a migration may have. In a *numbered* table SQLite
+picks the ids, and a *token* in the replicated key tells apart rows that got one id on different devices.
 """
 
 from __future__ import annotations
@@ -57,6 +60,7 @@ class Capture:
         self._table = table
         self._binding = workspace.bindings[table.no]
         self._migration = migration
+        # For each column that has just stopped being local, the placeholder that other devices' rows got in it.
         shared = (table.app.columns[name] for name in self._binding.shared)
         self._arrival_values = {column.name: table.checks.arrival_value(column) for column in shared}
 
@@ -88,7 +92,10 @@ class Capture:
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", (self._table.no, key))
 
     def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key]) -> set[Key]:
-        """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
+        """Return the keys that were deleted and now belong to a different row, rather than to the same one again.
+
+        `moved` has the keys that a row has left or taken in an UPDATE.
+        """
         table = self._table
         deleted = [row for row in rows if row.note and row.note.deleted_ms is not None]
         if self._migration is not None or not any(row.values for row in deleted):  # a migration only copies rows
@@ -110,18 +117,22 @@ class Capture:
         return reused
 
     def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
-        """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
+        """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone.
+
+        `is_replaced` says that the key was deleted, and now belongs to a different row.
+        """
         table = self._table
         found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
         if found is not None:
             stored_key, base = found
             row = (table.no, stored_key)
             self._record_write_span(row, note)
+            # `seq` is 0 if no trigger noted the write, as in a scan.
             if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, base):
                 base = self._as_unseen(stored_key, base)
             same_key = table.app.key_of(base.file_row) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
-                note = Note(note.written_ms)
+                note = Note(note.written_ms)  # so forget the delete and the insert
             # Another row under a reused id needs a new birth token, so it is a delete and an insert.
             if values is not None and same_key and not (is_replaced and table.is_numbered):
                 self._update(stored_key, base, values, note, is_replaced=is_replaced)
@@ -163,7 +174,10 @@ class Capture:
         self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
 
     def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
-        """Record in a row's base that the file now has `values`, and queue the row if there is something to sign."""
+        """Record in a row's base that the file now has `values`, and queue the row if there is something to sign.
+
+        `is_replaced` says that the key was deleted, and now belongs to a different row.
+        """
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
         after = replace(
@@ -194,14 +208,17 @@ class Capture:
             self._save((table.no, key), before, after, note.written_ms)
 
     def _combine(self, earlier: Unsigned, changed: list[str], written: list[str], unproven: list[str]) -> Unsigned:
-        """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`."""
+        """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`.
+
+        `changed` has every column whose value the update has changed.
+        """
         is_only_migration = self._migration is not None and self._migration.exact
         return Unsigned(
             earlier.action,
             written=list(dict.fromkeys([*earlier.written, *written])),
             unproven=[name for name in dict.fromkeys([*earlier.unproven, *unproven]) if name not in written],
             exact=is_only_migration and (earlier.exact or not earlier.unproven),  # it must hold for both changes
-            # These two describe a cell's former value.
+            # These two mark cells whose earlier value awaits a decision, which a new value makes unnecessary.
             postponed=[name for name in earlier.postponed if name not in changed],
             nulls=[name for name in earlier.nulls if name not in changed],
         )
@@ -251,13 +268,14 @@ class Capture:
         base_rows.replace(self._tx, row, before, after)
         if after.unsigned is not None:
             self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
-        held = set() if before is None or before.hidden else set(before.claims)
-        for claim in sorted(held.symmetric_difference(after.claims)):
+        old_claims = set() if before is None or before.hidden else set(before.claims)
+        for claim in sorted(old_claims.symmetric_difference(after.claims)):
             for role, other in base_rows.dependents(self._tx, row[0], claim):
                 if other != row and role is Role.CHILD:
                     self._queue_child(other, at_ms)
                 elif other != row:
-                    pending_rows.add(self._tx, [other])
+                    pending_rows.add(self._tx, [other])  # it wants or had that value, so decide again if it is shown
+        # Aliases are the unique values that the row had before a checkout redirected its foreign keys.
         if before is not None and before.aliases:
             rivals = base_rows.linked_to_any(self._tx, row[0], before.aliases, Role.ALIAS, Role.RIVAL)
             pending_rows.add(self._tx, rivals)
@@ -275,17 +293,20 @@ class Capture:
 
 
 def is_trackable(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:
-    """Return whether events can identify a row. If not, it stays local and a notice says so."""
+    """Return whether events can identify a row. If not, it stays local, and this records a notice."""
     if limits.is_valid_key(row.key):
         return True
-    if row.note is None or row.note.deleted_ms is None:
+    if row.note is None or row.note.deleted_ms is None:  # a delete needs no notice
         key = dict(zip(table.app.key_names, row.key, strict=True))
         workspace.notice(limits.UNSYNCABLE, table, f"row {str(key)[:100]} is not replicated: {limits.KEY_RULE}")
     return False
 
 
 def mesh_key(workspace: Workspace, table: BoundTable, values: Values) -> Values:
-    """Return a row's replicated key, without the token if the row needs one of its own."""
+    """Return a row's replicated key, without the token if the row needs one of its own.
+
+    A foreign key within the key gets its parent's values in the mesh, which may differ from those in the file.
+    """
     key = {name: values[name] for name in table.app.key_names}
     for reference in table.app.references:
         if not key.keys().isdisjoint(reference.columns):
@@ -303,7 +324,10 @@ def insert_token(workspace: Workspace, key: Values, at_ms: int) -> int:
 
 
 def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Values, unsigned: Unsigned) -> BaseRow:
-    """Return the base of a row of the file that is not signed yet."""
+    """Return the base of a row of the file that is not signed yet.
+
+    `key` is its replicated key. `mapped` gets the key values that are different in the file.
+    """
     return BaseRow(
         values=key,
         kept={name: values[name] for name in table.app.columns if values[name] is not None},

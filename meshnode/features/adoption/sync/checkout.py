@@ -80,7 +80,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs.
 
     `rejected` has the rows that the file refused in an earlier attempt, with its reasons. `gap` is a time in which
-    deletes may have gone unnoticed.
+    deletes may have gone unnoticed. `tables` says which rows wait for a table that the file lacks.
     """
     tx = workspace.tx
     _queue_rows_hidden_by_older_rules(tx)
@@ -114,6 +114,7 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     _record_hidden(workspace, affected, repairs.postponed, result)
     cycles.record(workspace, affected.before, affected.after)
     if gap is not None:
+        # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
     return result
@@ -130,11 +131,15 @@ def _queue_rows_hidden_by_older_rules(tx: Tx) -> None:
 
 
 def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Collection[RowId], result: Plan) -> None:
-    """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan."""
+    """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan.
+
+    `postponed` has the rows that this device will repair once it can.
+    """
     tx = workspace.tx
     any_active = bool(affected.after) and file_conflicts.any_active(tx)
     for row, base in affected.after.items():
         before, detail = affected.before[row], None
+        # A shown row has a conflict too if the store's version is invalid, or has values from before a migration.
         if base is not None and (base.hidden or base.problem or base.outdated):
             detail = describe(workspace, row, base, affected.verdicts[row].missing)
             # An orphan that was never shown may get its parent in a later batch.
@@ -154,6 +159,7 @@ def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
     if base.hidden is Hidden.UNIQUE and base.rival is not None:
         return unique_choices.is_left_hidden(workspace, row, base.rival)  # a user has chosen, perhaps elsewhere
     table = workspace.tables[row[0]]
+    # An incomplete row was edited on one device and deleted on another.
     if base.hidden is Hidden.INCOMPLETE and (latest := workspace.latest_columns(table)):
         stored = store_rows.load(workspace.tx, table, row[1])
         edited = without_internal(stored.state.columns) if stored else {}
@@ -172,15 +178,17 @@ def undo(tx: Tx, file_no: int) -> None:
     """Restore the base rows of a checkout that the file has not committed, and queue the rows again."""
     for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {OF_FILE}", (file_no,)).fetchall():  # noqa: S608
         row = (table_no, key)
+        # `packed` is None if the row had no base before.
         base_rows.replace(tx, row, base_rows.get(tx, row), packed and base_rows.unpack(packed))
         pending_rows.add(tx, [row], _UNDONE)
-    confirm(tx, file_no)
+    confirm(tx, file_no)  # only discards the saved base rows
 
 
 def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Reference]) -> Detail | None:
     """Return the conflict for a row that the file hides, or shows in another version than the store's.
 
-    `missing` has the row's foreign keys that lack a parent.
+    `missing` has the row's foreign keys that lack a parent. Return None if the store has no event for the row, or the
+    application itself has deleted it.
     """
     table, site = workspace.tables[row[0]], workspace.context.site
     stored = store_rows.load(workspace.tx, table, row[1])
@@ -222,7 +230,10 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
 
 
 def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, missing: list[Reference]) -> Version:
-    """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own."""
+    """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own.
+
+    `missing` has the row's foreign keys that lack a parent. The side's value is None if it is a delete.
+    """
     table = workspace.tables[row[0]]
     cause, values = stored, None
     if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):
@@ -231,4 +242,5 @@ def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRo
         cause = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
         return Version(unique_choices.claim_rank(workspace, (table.no, base.rival), cause), values)
+    # A rival is dated by its last write to a unique column. A parent that is only hidden has no tombstone.
     return Version(cause.newest(table.app.claimed) if values else cause.state.tombstone or cause.latest, values)

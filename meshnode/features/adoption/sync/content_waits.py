@@ -15,7 +15,10 @@ from meshnode.store.tables.pending_rows import RowId
 
 
 class ContentWaits:
-    """Finds the queued rows that stay as they are during one checkout."""
+    """Finds the queued rows that stay as they are during one checkout.
+
+    `_tables` are those on either side of a foreign key, and `_waiting` has their rows that lack a large value.
+    """
 
     def __init__(self, workspace: Workspace, tables: TableWaits) -> None:
         self._workspace = workspace

@@ -56,10 +56,12 @@ def dropped_columns(table: BoundTable, base: BaseRow) -> list[str]:
 
 
 def is_derived(binding: Binding, base: BaseRow, name: str) -> bool:
-    """Return whether a migration may have computed a cell from the row's other columns."""
-    is_filler = same_value(
-        base.mesh_row.get(name), binding.fillers.get(name, ...)
-    )  # `...` equals no value, not even null
+    """Return whether a migration may have computed a cell from the row's other columns.
+
+    That is possible in a new column, unless it is a renamed one or the cell has its filler.
+    """
+    # `...` equals no value, not even null.
+    is_filler = same_value(base.mesh_row.get(name), binding.fillers.get(name, ...))
     return name not in base.values and name not in binding.renamed and not is_filler
 
 
@@ -68,6 +70,10 @@ class Contest:
 
     `base.values` is the store's row as the file last saw it, so a cell in which `stored` differs from it is unseen, and
     a column that it lacks is new. In arguments, `value` is the file's, and `rank` identifies the write of the store's.
+
+    `unsigned` is the captured change. `_latest` has the columns with the merge rule `latest`, which never conflict.
+    Each of `losers.conflicts` is a column (None for the whole row), the file's value (None for a delete) and the
+    store's.
     """
 
     def __init__(
@@ -107,8 +113,9 @@ class Contest:
         """
         state = self._stored.state
         if state.tombstone is not None and written_ms(state.tombstone) >= self._at_ms:
-            return False
+            return False  # the store has a later delete already
         ranks = (state.columns.get(name) for name in edited)
+        # Other devices can derive the conflict only if both writes say what their authors had seen.
         return all(rank is not None and derives_conflict_with(self._context, self._tx, rank) for rank in ranks)
 
     def _conflicts_with_delete(self, name: str) -> bool:
@@ -147,6 +154,7 @@ class Contest:
         theirs = self._stored.values.get(name)
         if name in unsigned.unproven:
             return self._unproven_wins(unsigned, name, value, rank)
+        # There is no conflict if the file had seen the store's value, or that holds no user's edit.
         if same_value(theirs, self._base.values.get(name)) or self._theirs_is_only_migrated(name, rank):
             return True
         # The store's value seems to be a migration's conversion of the one that the user edited. The edit wins, and its
@@ -160,7 +168,7 @@ class Contest:
         return written_ms(rank) <= self._at_ms or self._provenance.seems_generated(name, rank, theirs)
 
     def group_wins(self, cells: Values) -> bool:
-        """Return whether the file's version of columns that form one value beats the store's."""
+        """Return whether the file's `cells` beat the store's, in columns that the profile says win or lose together."""
         stored = self._stored
         unseen = differing(stored.values, self._base.values, [name for name in cells if name in stored.values])
         if not unseen:
@@ -180,6 +188,7 @@ class Contest:
         if is_initial(self._table, stored.values, name) and self._is_unedited(cells):
             return True
         self._record_group(cells)
+        # Both were set, so the later wins. A row that was only found in the file has no date, and loses.
         return unsigned.action is Action.INSERT and written_ms(stored.newest(cells)) <= self._at_ms
 
     def _is_unedited(self, names: Collection[str]) -> bool:
@@ -225,7 +234,10 @@ class Contest:
         self._losers.conflicts.append((name, value, Version(rank, theirs)))
 
     def _has_deleted_children(self) -> bool:
-        """Return whether the row would come back without rows that belong to it. Its conflict restores them all."""
+        """Return whether the store has deleted any of the row's children.
+
+        An edit must then not bring the row back alone. Resolving its conflict restores the children too.
+        """
         children = list(base_rows.linked_to_any(self._tx, self._row[0], self._base.claims, Role.CHILD, Role.CHILD))
         states = (row_states.get(self._tx, *child) for child in children if child != self._row)
         return any(state is not None and not state.exists for state in states)
@@ -349,8 +361,8 @@ class Contest:
     def _keep_open_conflicts(self, name: str) -> None:
         """Copy a cell's open conflicts, which signing its migrated value would end, with that value as the winner.
 
-        Conflicts that are derived from ancestry need no copy. Nor do uncertain ones, or those whose loser is a
-        migration's.
+        No copy is needed if the conflict is `derived` from what its events say they had seen, if it is not `certain`
+        that the writes were concurrent, or if a migration wrote the loser.
         """
         for each in self._open_conflicts(name):
             loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
@@ -371,13 +383,16 @@ class Contest:
 
 
 def is_unreadable(workspace: Workspace, row: RowId) -> bool:
-    """Return whether the store has no version of a live row to compare with, because it lacks some of the content."""
-    found = row_states.load(workspace.tx, row[0], [row[1]]).get(row[1])
+    """Return whether the store has no version of a live row to compare with, because a large value has not arrived."""
+    found = row_states.load(workspace.tx, row[0], [row[1]]).get(row[1])  # its state, and why it is withheld
     return found is not None and cause_of(found[1]) is Cause.NO_CONTENT
 
 
 def contested_columns(workspace: Workspace, row: RowId, base: BaseRow, unsigned: Unsigned) -> list[str]:
-    """Return the columns that a migration may have written, and whose outcome depends on the row's waiting events."""
+    """Return the columns that a migration may have written, and whose outcome depends on the row's waiting events.
+
+    An event waits until its large values have arrived.
+    """
     events = waiting_events(workspace.tx, workspace.context.sites, *row) if unsigned.unproven else []
     if not events:
         return []

@@ -1,7 +1,9 @@
 """Spare a signed row its checkout if that is certain to change nothing.
 
 Applying an event queues its row, even if the event came from the file. A checkout then loads the store's version and
-decides the row again, which costs more than signing it. The tests here may miss such a row, but never pass another.
+decides the row again, which costs more than signing it. The checks here err on the side of a checkout.
+
+A *checkout* writes the store's rows to the application's file, and a row's *base* records how the file has it.
 """
 
 from __future__ import annotations
@@ -23,7 +25,11 @@ from meshnode.store.tables.pending_rows import RowId
 
 
 def is_undisturbed(base: BaseRow, parents: Mapping[Reference, BaseRow | None]) -> bool:
-    """Return whether the file shows a row exactly as the store has it, with no clash over it or its parents."""
+    """Return whether the file shows a row exactly as the store has it, with no clash over it or its parents.
+
+    `parents` has the shown row that each foreign key refers to, or None.
+    """
+    # In order: file-only values, redirected keys, an unsigned change, and an invalid or unmigrated stored version.
     differs_from_store = base.kept or base.mapped or base.unsigned or base.problem or base.outdated
     was_in_clash = base.aliases or base.disturbed
     if differs_from_store or was_in_clash:

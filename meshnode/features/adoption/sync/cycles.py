@@ -2,6 +2,8 @@
 
 The schema allows a cycle, and some applications make them on purpose. So the rows stay as they are, and a conflict is
 recorded only if a checkout closes a new cycle out of several devices' writes.
+
+A *checkout* writes the store's changes to the file. `before` and `after` have its rows as the file shows them, or None.
 """
 
 from __future__ import annotations
@@ -63,14 +65,18 @@ def _record_new_cycles(
 def undo_move(workspace: Workspace, conflict: FileConflict, *, first: bool) -> list[LocalChange]:
     """Return the change that gives one side's row its former parent, unless the cycle has ended."""
     table, detail = workspace.tables[conflict.row[0]], conflict.detail
-    key = conflict.row[1] if first else detail.rival or b""
+    key = conflict.row[1] if first else detail.rival or b""  # `rival` is the second side's row
     if _cycle_through(workspace, (table.no, key)) is None:
         return []
     return [table.change(key_of(key), detail.undo[0 if first else 1])]
 
 
 class _Parents:
-    """Finds each shown row's parent, with `earlier` rows in the place of the stored ones."""
+    """Finds each shown row's parent along one foreign key.
+
+    `earlier` has rows as they were before a checkout, and overrides the stored ones. A *claim* is an encoded unique
+    value.
+    """
 
     def __init__(self, workspace: Workspace, table: BoundTable, reference: Reference, earlier: Bases) -> None:
         self._tx, self._table_no, self._reference = workspace.tx, table.no, reference
@@ -88,7 +94,7 @@ class _Parents:
         )
         if claim is None:
             return None
-        # Find the row with the referenced value: among the earlier rows, or else among the stored ones they leave.
+        # Find the row with the referenced value. A stored row counts only if no earlier version overrides it.
         stored = (row[1] for _, row in base_rows.linked(self._tx, self._table_no, claim, Role.HOLDER))
         return self._holders.get(claim) or next((each for each in stored if each not in self._earlier), None)
 

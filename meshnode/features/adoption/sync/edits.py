@@ -25,7 +25,12 @@ _UNUSED_IDS: Final = 2**61
 
 
 class FileEdits:
-    """Compares the base rows from before and after a checkout. `rows` are those that the edits depend on."""
+    """Compares the base rows from before and after a checkout. `rows` are those that the edits depend on.
+
+    `_shown` has each row before and after, with None where the file lacks it. `_fates` says what became of each row
+    whose key is gone: its new key, or a `Fate`. A row's *identity* survives renumbering. An edit `is_remapped` if sync
+    chose the row's key, and it moves local children from its `predecessor` or to its `successor`.
+    """
 
     def __init__(
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
@@ -102,6 +107,7 @@ class FileEdits:
         Return None unless the row has become a duplicate of a shown one.
         """
         workspace, table = self._workspace, self._workspace.tables[row[0]]
+        # The row may also have got a new key.
         key = row[1] if self._after[row] else key_changes.trace(workspace, table, row[1])
         new = base_rows.get(workspace.tx, (row[0], key)) if isinstance(key, bytes) else None
         if old is None or new is None or new.hidden is not Hidden.DUPLICATE or new.rival is None:
@@ -145,7 +151,7 @@ class FileEdits:
     def _is_displaced(self, row: RowId, base: BaseRow) -> bool:
         """Return whether another row has a hidden row's id, or may get it because the table's ids are consecutive."""
         table = self._workspace.tables[row[0]]
-        if table.is_numbered and not table.has_blocks:
+        if table.is_numbered and not table.has_blocks:  # consecutive ids, rather than a range for each device
             return base.hidden not in (Hidden.NO, Hidden.DUPLICATE, Hidden.DELETED)
         return base.hidden is Hidden.SAME_ID
 

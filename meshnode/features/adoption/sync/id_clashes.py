@@ -41,7 +41,7 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
         may_have_lost_id = base.hidden in (Hidden.SAME_ID, Hidden.ORPHAN)
         if not may_have_lost_id or base.values[token] <= 0:  # such a token marks a row from before adoption
             continue
-        winner = base_rows.holder(tx, table.no, base.claims[0])
+        winner = base_rows.holder(tx, table.no, base.claims[0])  # the first claim is the id
         if winner and store_rows.author(tx, (table.no, key)) == workspace.context.site:
             winners[key] = winner
     if not winners or column in table.app.checked:  # a CHECK may give the id a meaning
@@ -50,7 +50,7 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
     return [
         key
         for key, (_, winner) in winners.items()
-        if _is_sequential(workspace, table, winner.values[column])
+        if _is_sequential(workspace, table, winner.values[column])  # a lone id may be a product code
         if not likeness.shared(winner.file_row, hidden[key].file_row)  # otherwise both may stand for the same thing
         if not _shares_id_with_other_table(workspace, table, hidden[key])
     ]
@@ -74,7 +74,7 @@ def hidden_neighbors(workspace: Workspace, rows: Iterable[RowId]) -> list[RowId]
 
 
 def unused_ids(workspace: Workspace, table: BoundTable) -> Iterator[int]:
-    """Yield new ids, from blocks that the application has not started."""
+    """Yield new ids from this device's id blocks, skipping the next block, which the application may have started."""
     context = workspace.context
     size = next(each.options.id_block for each in adopted_files.read_all(workspace.tx) if each.no == workspace.file_no)
     blocks = IdBlocks(slot_of(context.membership, context.site), size)
@@ -101,6 +101,7 @@ def _neighbors(row_id: int) -> list[int]:
 
 
 def _has_undecided_clash(workspace: Workspace, row: RowId) -> bool:
+    """Return whether a row is hidden because another has its id, and the user has not resolved that conflict."""
     active = (each for each in file_conflicts.of_row(workspace.tx, row) if each.active)
     return any(each.detail.kind == Hidden.SAME_ID and each.status is not Status.RESOLVED for each in active)
 

@@ -33,7 +33,10 @@ class Incoming:
         self._rejected = rejected
 
     def take(self, rows: Iterable[RowId]) -> dict[RowId, Change]:
-        """Return how these rows change, without the cells and rows that the file must be migrated for."""
+        """Return each row's present and next base, leaving out what a newer version of the application wrote.
+
+        The tables with such writes are added to `unmigrated`.
+        """
         workspace, changes = self._workspace, {}
         for table_no, keys in by_table(rows).items():
             table = workspace.tables[table_no]
@@ -59,7 +62,7 @@ class Incoming:
         return changes
 
     def _from_store(self, row: RowId, base: BaseRow | None, stored: StoreRow | None) -> BaseRow | None:
-        """Return the row's next base, before its parents and rivals are considered."""
+        """Return the row's next base, before its parents and rivals are considered, or None if it is deleted."""
         if stored is None or not stored.state.exists:
             return None
         table, old = self._workspace.tables[row[0]], base or BaseRow({})
@@ -78,7 +81,10 @@ class Incoming:
         return replace(base, problem=problem)  # the last valid version, from which a repair starts
 
     def _adapt_to_file(self, table: BoundTable, old: BaseRow, stored: StoreRow, *, is_shown: bool) -> BaseRow:
-        """Return the store's row in the file's schema: with renames and defaults, and without unmigrated values."""
+        """Return the store's row in the file's schema: with renames and defaults, and without unmigrated values.
+
+        `old` is its present base, and `is_shown` says whether the file has the row now.
+        """
         workspace = self._workspace
         outdated = self._outdated(table, old, stored)
         renamed = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
@@ -99,6 +105,7 @@ class Incoming:
     def _is_valid(self, row: RowId, base: BaseRow) -> bool:
         """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
         checks = self._workspace.tables[row[0]].checks
+        # UNFIT means deleted, incomplete or invalid.
         return not (base.hidden in UNFIT or row in self._rejected or checks.problem(base.mesh_row))
 
     def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
@@ -120,13 +127,16 @@ class Incoming:
         return outdated
 
     def _fillers(self, table: BoundTable, row: Values) -> Values:
-        """Return values for the required columns that a row lacks because it was written before they were added."""
+        """Return values for the required columns that a row lacks because it was written before they were added.
+
+        Each gets its filler, the value that a member's migration gave to the existing rows.
+        """
         provenance, columns = self._workspace.provenance(table), table.app.columns
         missing = (name for name in provenance.filled if name not in row and name in columns and columns[name].not_null)
         return {name: provenance.fillers(name)[0] for name in missing}
 
 
 def _still_kept(base: BaseRow, values: Values) -> Values:
-    """Return the file's own values in the cells that the store has not written since."""
+    """Return the values that only the file has (`base.kept`), except where the store's new `values` have changed."""
     written = {*differing(base.values, values, base.kept), *(values.keys() - base.values.keys())}
     return {name: each for name, each in base.kept.items() if name not in written}

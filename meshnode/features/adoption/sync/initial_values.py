@@ -26,7 +26,7 @@ from meshnode.store.tables.row_heads import HeadReader
 
 
 def group_of(table: BoundTable, name: str) -> list[str]:
-    """Return the columns that form one value with this one, itself included."""
+    """Return a column and those that the profile's `together` joins with it, as far as the table has them."""
     group = next((each for each in table.profile.together if name in each), (name,))
     return [each for each in group if each in table.app.columns]
 
@@ -34,7 +34,8 @@ def group_of(table: BoundTable, name: str) -> list[str]:
 def is_initial(table: BoundTable, row: Values, name: str) -> bool:
     """Return whether a column and its group are as in every new row: null, or the stated default."""
     defaults, group = table.profile.defaults, group_of(table, name)
-    # Beside a column with a default, ignore `latest` columns without one: like a position, they differ in each new row.
+    # If the group has a default, ignore its columns with the merge rule `latest` and no default. Such a column, like a
+    # position in a list, differs in each new row.
     if defaults.keys() & group:
         group = [each for each in group if each in defaults or table.profile.merge.get(each) is not MergeRule.LATEST]
     return all(row.get(each) is None or same_value(row[each], defaults.get(each)) for each in group)
@@ -76,7 +77,10 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
 def _settle_conflicts(
     table: BoundTable, heads: RowHeads, conflicts: list[conflict_store.Conflict], site: bytes
 ) -> tuple[Values, set[bytes]]:
-    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost."""
+    """Return the cells to write again, and the ids of the conflicts over a default in which `site` has lost.
+
+    `site` is this device. `heads` has the writes to each cell that no later write has knowingly replaced.
+    """
     cells: Values = {}
     settled = set()
     for conflict in conflicts:

@@ -44,19 +44,23 @@ class Fate(Enum):
 
 
 def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]) -> None:
-    """Link each captured delete that was a key change to the captured insert, and queue the two in that order."""
+    """Link each captured delete that was a key change to the captured insert, and queue the two in that order.
+
+    Each change has a row's present key and its `former` ones, from the file's triggers.
+    """
     tx = workspace.tx
     for change in changes:
         key, new = base_rows.holder(tx, table.no, table.app.uniques[0].claim(change.key)) or (b"", None)
         deleted = (each for former in change.former for each in _deleted(workspace, table, former))
         old_key, old = next(deleted, (b"", None))
-        if new is None or old is None or old.unsigned is None:
+        if new is None or old is None or old.unsigned is None:  # one of the two halves was not captured
             continue
         is_insert = new.unsigned is not None and new.unsigned.action in (Action.INSERT, Action.RECREATE)
         # If another row had the new key, a DELETE and an unrelated UPDATE look the same. A move brings its values.
         if (change.was_taken or not is_insert) and differing(old.file_row, new.file_row, table.app.columns):
             continue
         base_rows.replace(tx, (table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
+        # Take the insert off the signing queue, and add it again behind the delete.
         sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
         for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
             workspace.enqueue((table.no, old_key), Queue.WRITTEN, at_ms)
@@ -64,7 +68,7 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
 
 
 def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
-    """Yield the row that had this key in the file, if its delete is not signed yet."""
+    """Yield the encoded key and base of each row that had the key `values` in the file, and has an unsigned delete."""
     keys = table.keys_like(workspace.tx, dict(zip(table.app.key_names, values, strict=True)))
     for key in map(table.encode_key, keys):
         base = base_rows.get(workspace.tx, (table.no, key))
@@ -76,7 +80,7 @@ def mark(workspace: Workspace, row: RowId, delete: LocalChange, writes: list[Loc
     """Return the changes that move a row to the key `row`, given the delete of its old key and the writes to `row`."""
     table = workspace.tables[row[0]]
     if not writes and (stored := store_rows.load(workspace.tx, table, row[1])) and stored.whole:
-        writes = [table.change(stored.values, {})]  # it has replaced an equal row
+        writes = [table.change(stored.values, {})]  # it has replaced an equal row, but the mark needs a write
     # The mark is the first upsert between two deletes of the old key.
     at = next((at for at, each in enumerate(writes) if each.columns is not None), None)
     return [delete, *writes] if at is None else [*writes[:at], delete, writes[at], delete, *writes[at + 1 :]]
@@ -93,13 +97,13 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes) -> bytes | Fate:
         state = row_states.get(workspace.tx, table.no, key)
         if state is None or state.tombstone is None:
             return Fate.DELETED  # it was forgotten or taken back, or never signed
-        found = _new_key(workspace, table, key, state.tombstone)
-        if isinstance(found, Fate):
-            return found
-        new_state = row_states.get(workspace.tx, table.no, found)
+        new_key = _new_key(workspace, table, key, state.tombstone)
+        if isinstance(new_key, Fate):
+            return new_key
+        new_state = row_states.get(workspace.tx, table.no, new_key)
         if new_state and new_state.exists:
-            return found
-        key = found  # that key is gone too
+            return new_key
+        key = new_key  # that key is gone too
     return Fate.UNKNOWN  # the key changes form a circle
 
 
@@ -145,7 +149,7 @@ def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Ran
 def _two_before(workspace: Workspace, rank: Rank) -> list[Event] | None:
     """Return the two events before one in its changeset, latest first; [] if it has fewer, None if one is gone."""
     site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
-    own = mark_of(site, hlc)
+    own = mark_of(site, hlc)  # the event's changeset and its place in that, or None
     if own is None or own.place < 2:
         return []
     events = event_log.latest_below(workspace.tx, workspace.context.sites.number(workspace.tx, site), hlc, 2)

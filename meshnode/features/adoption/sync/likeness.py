@@ -29,7 +29,10 @@ _KEPT_SHARE: Final = 0.75  # of the shorter text
 
 
 class Likeness:
-    """Compares with the given rows of the file, by key, and with a sample of its others."""
+    """Compares rows of one table. `_counts` says how often each value occurs in a column.
+
+    It counts the given `rows`, which come with their keys, and a sample of the file's others.
+    """
 
     def __init__(self, tx: Tx, table: BoundTable, rows: Iterable[tuple[bytes, BaseRow]]) -> None:
         self._table = table
@@ -70,6 +73,7 @@ class Likeness:
         return enough and all(_common_ends(each, new) < common for each in others)
 
     def _identifies(self, column: str, value: Any) -> bool:
+        """Return whether a value is of a rare kind, and exactly one of the counted rows has it in this column."""
         return may_identify(self._table, column, value) and self._counts[column, value] == 1
 
 

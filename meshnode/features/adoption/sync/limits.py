@@ -30,13 +30,17 @@ def is_valid_key(key: Sequence[Any]) -> bool:
 
 
 def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
-    """Return why no event can carry a value, or an empty string."""
+    """Return why no event can carry a value, or an empty string.
+
+    `key_bytes` is the size of the row's key, which takes up room in the same event.
+    """
     if value is None or type(value) is int:
         return ""
     if problem := _encoding_problem(value):
         return problem
     if (size := _size(value)) > VALUE_BYTES:
         return f"it exceeds the limit of {VALUE_BYTES} bytes for a value"
+    # A value that must travel as a blob needs a column name that a reference can hold.
     if not fits_reference(column) and _is_reference(value, _size(column) + size + key_bytes):
         return NAME_RULE
     return ""
@@ -87,6 +91,7 @@ def _encoding_problem(value: Any) -> str:
 
 
 def _fit_one_event(values: Collection[Any], key_bytes: int) -> bool:
+    """Return whether these cells certainly fit one event, beside a key of `key_bytes`, and none is a reference."""
     size = key_bytes + _COLUMN_COST * len(values) + size_of(values)
     return size <= _ROOM and len(values) <= PAYLOAD_COLUMNS and not any(map(reference_in, values))
 

@@ -12,6 +12,9 @@ an extra key column that tells apart rows which got one id on different devices.
 `meshnode release` has stopped syncing it. In arguments, `own` is the file's row with its foreign keys as the mesh has
 them.
 
+A stored row is `whole` unless it is deleted, or is only the cells that a concurrent edit has left of a deleted row.
+A file is `pristine` if it has no trace of an adoption. `state.released_position` is where the log ended at its release.
+
 `state.existing` says what is known about the file's rows:
 
 | `Existing`     | The file                                                                    |
@@ -98,7 +101,10 @@ class Matcher:
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
-        """Give each row a base, and queue it for signing. Raises QuestionError."""
+        """Give each row a base, and queue it for signing. Raises QuestionError.
+
+        A row without `values` is a key that has a note and is no longer in the file.
+        """
         self._store_is_empty = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
         refers_to_itself = any(each.parent == self._table.app.name for each in self._table.app.references)
         for row in rows:
@@ -159,6 +165,7 @@ class Matcher:
         # Only the store's values that the file has shown enter the base. Signing makes conflicts of the others.
         seen = [name for name in edited if self._has_shown(workspace, key, stored.newest([name]))]
         values = {**base.values, **{name: stored.values.get(name) for name in seen}}
+        # `kept` has the values that only the file has, and `nulls` the mesh's nulls that it may not have seen.
         kept = {**base.kept, **{name: base.mesh_row.get(name) for name in edited}}
         unsigned = Unsigned(
             Action.FOUND,
@@ -195,26 +202,25 @@ class Matcher:
     def _is_signed(self, workspace: Workspace, row: RowId, note: Note) -> bool:
         """Return whether the noted writes are events already. Their notes stay in the file until a checkout."""
         queued = "SELECT 1 FROM meshnode_unsigned WHERE table_no = ? AND key = ? AND queue <> ?"
+        # A captured write is signed unless it is still queued. The FOUND queue has existing rows, and no writes.
         return note.seq <= self._captured and not workspace.tx.execute(queued, (*row, Queue.FOUND.value)).fetchall()
 
     def _match_row(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         """Give a row of the file a replicated key and a base. Only a note makes its values count as new writes."""
         table, state = self._table, self._state
         own = workspace.in_mesh(table, values)
-        if table.is_numbered:
+        if table.is_numbered:  # SQLite chooses the id
             key = self._identify_by_id(workspace, own, note)
-        elif table.has_own_token:
+        elif table.has_own_token:  # the application chooses the key, which a profile's rule may renumber
             key = self._identify_by_key(workspace, values, own, note)
         else:
             matched = self._by_unique_value(workspace, own) if state.existing is Existing.MERGE else None
             key = matched or mesh_key(workspace, table, values)
         row = (table.no, table.encode_key(key))
         stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row[1])
-        if stored and (
-            heir := key_changes.load_renumbered(workspace, table, stored)
-        ):  # the mesh has renumbered the row since
-            key = {name: heir.values[name] for name in table.key_names}
-            row, stored = (table.no, table.encode_key(key)), heir
+        if stored and (renumbered := key_changes.load_renumbered(workspace, table, stored)):
+            key = {name: renumbered.values[name] for name in table.key_names}
+            row, stored = (table.no, table.encode_key(key)), renumbered
         base = new_base(workspace, table, key, values, Unsigned(Action.FOUND, unproven=list(table.app.columns)))
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
@@ -227,7 +233,10 @@ class Matcher:
     def _unsigned_write(
         self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow, note: Note | None
     ) -> Note | None:
-        """Return the note of a write that the store's row may lack, or None. Raises QuestionError."""
+        """Return the note of a write that the store's row may lack, or None. Raises QuestionError.
+
+        If that note shows an insert, the row is added to `_inserted`.
+        """
         state = self._state
         if note is not None and self._is_signed(workspace, row, note):
             note = None
@@ -254,7 +263,7 @@ class Matcher:
         unsigned.nulls = workspace.provenance(table).left_null(stored.state, table.app.columns)
         if note is None:
             return
-        gained = self._set_aside_fillers(workspace, own, stored, unsigned)
+        gained = self._set_aside_fillers(workspace, own, stored, unsigned)  # columns added since the release
         changed = [name for name in differing(own, stored.values, table.app.columns) if name not in gained]
         self._record_equal_sums(workspace, row, stored, changed, note)
         if not stored.whole:
@@ -264,7 +273,7 @@ class Matcher:
         elif self._state.existing is Existing.CURRENT:  # the file has shown all that the store has
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
             base.kept = {name: base.kept.get(name) for name in changed}
-        elif self._was_hidden_at_release(row):
+        elif self._was_hidden_at_release(row):  # the file lacked the row, so the application has inserted it
             base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
         elif changed:  # `finish` tells the edits from the outdated values
             self._ambiguous[row[1]] = _AmbiguousWrite(changed, note.written_ms)
@@ -284,6 +293,7 @@ class Matcher:
         site, rules = workspace.context.site, workspace.merge_rules(self._table)
         for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in changed):
             rank, value = stored.newest([name]), stored.values.get(name)
+            # Zero holds no increment. `_synced_ms` is 0 if the file has never synced.
             if (
                 value
                 and self._synced_ms
@@ -306,14 +316,18 @@ class Matcher:
         return gained
 
     def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
-        """Raise QuestionError if sync would overwrite a value that the mesh has never had, as no backup has one."""
+        """Raise QuestionError if sync would overwrite a value that the mesh has never had, as no backup has one.
+
+        If the row differs only in values that the mesh has had, set `_is_outdated`.
+        """
         table = self._table
         overwritten = list(table.app.columns)  # all of them, if the store's row is deleted
         if stored.whole:  # a column that the mesh has never filled takes the file's value
             filled = {*stored.state.columns, *workspace.provenance(table).left_null(stored.state, overwritten)}
             changed = differing(own, stored.values, [name for name in overwritten if name in filled])
             overwritten = differing(own, {**table.checks.defaults, **stored.values}, changed)
-        overwritten = [name for name in overwritten if not limits.value_problem(own[name])]  # those never sync
+        # A value that no event can carry never syncs, so the mesh cannot have had it.
+        overwritten = [name for name in overwritten if not limits.value_problem(own[name])]
         if not overwritten:
             return
         events = whole_rows.history(workspace.tx, *row)
@@ -329,7 +343,7 @@ class Matcher:
         return questions.about_existing_rows(evidence, self._state.existing)
 
     def _match_delete(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
-        """Capture a delete, unless it was captured before and the row has been inserted again."""
+        """Capture the delete of the key `values`, unless it is signed already or the row has been inserted again."""
         table = self._table
         key = dict(zip(self._table.app.key_names, values, strict=True))
         # The note has only the id. That identifies a row only in a copy of the mesh's data.
@@ -352,7 +366,7 @@ class Matcher:
             return  # the store's row was inserted after this delete
         # The base gets only the cells that the file has shown, so that signing finds the edits which the delete missed.
         ranks = {name: stored.newest([name]) for name in table.app.columns}
-        if self._state.existing is Existing.CURRENT:
+        if self._state.existing is Existing.CURRENT:  # it had shown every write up to the delete
             unseen = {name for name, rank in ranks.items() if written_ms(rank) > at_ms}
         else:
             unseen = {name for name, rank in ranks.items() if not self._has_shown(workspace, row[1], rank)}
@@ -404,6 +418,7 @@ class Matcher:
         id_column, token_column = self._table.key_names
         # A row that was found at adoption has a hash of its values at that time for a token.
         began_equal = stored.values[token_column] == content_token
+        # Until the user has said whether the file is a copy, a live row that differs now raises that question.
         must_ask_if_edited = self._state.existing is Existing.ASK and stored.whole
         is_root = own[id_column] == self._root_id and stored.whole
         return (began_equal and not must_ask_if_edited) or is_root or self._is_equal(own, stored)
@@ -411,7 +426,11 @@ class Matcher:
     def _likely_match(
         self, workspace: Workspace, own: Values, keys: list[Values], inserted_ms: int | None
     ) -> Values | None:
-        """Return which of the store's differing rows with the same id is another version of this row, or None."""
+        """Return which of the store's differing rows with the same id is another version of this row, or None.
+
+        `keys` are those rows' keys. `inserted_ms` is when a note says that the application inserted the row, if any
+        does.
+        """
         state, token_column = self._state, self._table.key_names[-1]
         candidates = [
             key
@@ -448,7 +467,7 @@ class Matcher:
         Rows arrive in id order. Where ids are consecutive, later rows move up too, so that the order stays.
         """
         table = self._table
-        if table.has_blocks:
+        if table.has_blocks:  # each device has its own ranges of ids
             return next(self._new_ids) if is_taken else row_id
         ids = range(max(row_id, self._last_id + 1), LAST_ID + 1)
         self._last_id = next(
@@ -537,11 +556,15 @@ class Matcher:
         return any(shared(each) > shared(key) for each in former)
 
     def _is_equal(self, own: Values, stored: StoreRow) -> bool:
+        """Return whether a live stored row has the same values, taking a cell without an event as its default."""
         values = {**self._table.checks.defaults, **stored.values}
         return stored.whole and not differing(own, values, self._table.app.columns)
 
     def _is_newer_than_file(self, token: int, inserted_ms: int | None) -> bool:
-        """Return whether the store's row was created after the file was copied, so that they only share an id."""
+        """Return whether the store's row was created after the file was copied, so that they only share an id.
+
+        `token` dates the store's row, and `inserted_ms` is the time of the file's own insert, if it has a note.
+        """
         born_ms = token_keys.born_ms(token)
         if inserted_ms is None:  # a file without the node's tables has got no row since its release, if it ever synced
             return self._state.pristine and born_ms > self._state.released_ms
@@ -558,13 +581,18 @@ class Matcher:
         return bool(events) and all(position >= end for position, _ in events)
 
     def _by_unique_value(self, workspace: Workspace, own: Values) -> Values | None:
-        """Return the key of the store's row that has one of this row's unique values, or None."""
+        """Return the key of the store's row that has one of this row's unique values, or None.
+
+        A value that a `renumber` rule covers identifies no row. The result is also None if the two rows have values to
+        merge, which is left to a checkout.
+        """
         table, tx = self._table, workspace.tx
         if not self._indexes:  # the store's table has no unique indexes; `finish` drops these again
             self._indexes = [
                 each for each in table.app.uniques[1:] if each.columns is not None and each not in table.app.renumbers
             ]
             for at, unique in enumerate(self._indexes):
+                # A profile's rule may have no columns, and then applies to all rows.
                 indexed = f"{quote(table.text)} ({', '.join(_terms(unique)) or quote(table.key_names[0])})"
                 tx.execute(f"CREATE INDEX IF NOT EXISTS meshnode_match_{table.no}_{at} ON {indexed}")
         for unique in (each for each in self._indexes if each.covers(own)):
@@ -599,6 +627,7 @@ def _terms(unique: Unique) -> list[str]:
 
 
 def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
+    """Return whether a value is null or the column's default."""
     return value is None or same_value(value, table.checks.defaults.get(column))
 
 

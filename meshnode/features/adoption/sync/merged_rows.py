@@ -53,7 +53,11 @@ _encode = msgspec.msgpack.Encoder(enc_hook=repr).encode
 
 
 class _Side:
-    """One of the two rows."""
+    """The hidden or the shown row.
+
+    `_writes` has the cells of its logged writes, oldest first, and may be empty after compaction. `_initial` has the
+    profile's defaults, and `_defaults` the schema's.
+    """
 
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> None:
         self.row, self.base, self.stored = row, base, stored
@@ -68,7 +72,8 @@ class _Side:
     def history(self, name: str) -> list[Any]:
         """Return the logged values of a cell, starting with the one that it was inserted with."""
         first, *later = self._writes or [self.base.mesh_row]
-        initial = [self._initial[name]] if name in self._initial else []  # an early edit is signed with the insert
+        # An edit soon after the insert is signed with it, so the log may lack the profile's default.
+        initial = [self._initial[name]] if name in self._initial else []
         return [*initial, first.get(name, self._defaults.get(name)), *(each[name] for each in later if name in each)]
 
     def has_had(self, name: str, value: Any) -> bool:
@@ -81,7 +86,7 @@ class _Side:
         if is_initial(self._table, other.base.mesh_row, group[0]):  # every row starts with the defaults
             return True
         first, *later = self._writes or [self.base.mesh_row]
-        versions = accumulate(later, or_, initial={**self._defaults, **first})
+        versions = accumulate(later, or_, initial={**self._defaults, **first})  # the row after each write
         return any(not differing(each, other.base.mesh_row, group) for each in versions)
 
 
@@ -98,14 +103,14 @@ def shared_cells(table: AppTable, duplicate: BaseRow, written: Values) -> Values
 def find(workspace: Workspace, row: RowId, base: BaseRow) -> RowMerge | None:
     """Return a hidden row together with the one that stands for it, if it may have values to carry over."""
     table = workspace.tables[row[0]]
-    if not base.merged or base.rival is None:
+    if not base.merged or base.rival is None:  # no `merge` rule hides it
         return None
     rival = base_rows.get(workspace.tx, (table.no, base.rival))
     has_sums = MergeRule.SUM in workspace.merge_rules(table).values()  # equal sums must still be added up
     if rival is None or not (has_sums or differing(base.file_row, rival.file_row, table.app.columns)):
         return None
     stored = store_rows.load_all(workspace.tx, table, [row[1], base.rival])
-    if len(stored) < 2 or not all(each.whole for each in stored.values()):
+    if len(stored) < 2 or not all(each.whole for each in stored.values()):  # one is not signed yet, or has been deleted
         return None
     shown = _Side(workspace, (table.no, base.rival), rival, stored[base.rival])
     return RowMerge(workspace, _Side(workspace, row, base, stored[row[1]]), shown)
@@ -144,7 +149,10 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
 
 
 def delete_remainder(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
-    """Return the change that deletes a row again, if only this device's write to `MERGED` has outlived its delete."""
+    """Return the change that deletes a row again, if only this device's write to `MERGED` has outlived its delete.
+
+    That happens if another device deletes the row while this one marks its values as handled.
+    """
     table = workspace.tables[row[0]]
     stored = store_rows.load(workspace.tx, table, row[1]) if table.app.merges and may_write(workspace.context) else None
     if stored is None or stored.whole or stored.state.columns.keys() != {MERGED}:
@@ -153,7 +161,11 @@ def delete_remainder(workspace: Workspace, row: RowId) -> dict[RowId, list[Local
 
 
 class RowMerge:
-    """A hidden row, and the shown row that it is merged into."""
+    """A hidden row, and the shown row that it is merged into.
+
+    `_rules` has each column's merge rule. A column with the rule `latest` takes the later write, and never conflicts. A
+    hidden value is *superseded* if the shown row once had it, and has been edited since.
+    """
 
     def __init__(self, workspace: Workspace, hidden: _Side, shown: _Side) -> None:
         self._workspace, self._hidden, self._shown = workspace, hidden, shown
@@ -232,7 +244,7 @@ class RowMerge:
         for name in (each for each in columns if each in hidden.stored.values):
             value = hidden.stored.values[name]
             if self._is_sum(name):  # any amount that it has added counts, even if the two rows are equal
-                if value != (self._ancestor(name) or 0):
+                if value != (self._ancestor(name) or 0):  # the ancestor is the amount that both began with
                     names.append(name)
             elif (
                 name in changed
@@ -296,16 +308,17 @@ class RowMerge:
             return hidden_value if hidden.has_had_version(shown, group) else CONFLICT
         rule = self._rules.get(name)
         if rule is MergeRule.LATEST or name not in shown.stored.values:
-            return hidden_value  # it is the later value, or this would not be asked; or it is the only one
+            # With `latest`, an earlier hidden value has been filtered out before. Otherwise it is the only value.
+            return hidden_value
         if not self._is_sum(name) and hidden.has_had(name, shown_value):
             return hidden_value  # it is an edit of the shown value
         return CONFLICT if rule is None else merge_values(rule, self._ancestor(name), hidden_value, shown_value)
 
     def _write(self, cells: Values) -> list[LocalChange]:
         """Return the writes to the shown row, with the cells' groups and the cells that name their parents."""
-        table, own = self._table, self._hidden.base.mesh_row
+        table, hidden_row = self._table, self._hidden.base.mesh_row
         cells = {**{each: self._shown.base.mesh_row.get(each) for name in cells for each in self._group(name)}, **cells}
-        parents = {each.cell: own.get(each.cell) for each in table.app.references if cells.keys() & each.columns}
+        parents = {each.cell: hidden_row.get(each.cell) for each in table.app.references if cells.keys() & each.columns}
         parts = limits.payloads({**cells, **parents}, len(self._shown.row[1])) if cells else ()
         return [table.change(self._shown.stored.values, part) for part in parts]
 

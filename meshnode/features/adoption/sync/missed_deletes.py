@@ -26,13 +26,17 @@ _TEXT: Final = "shown again: it was missing, and may have been deleted while cha
 
 
 def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> None:
-    """Add a conflict for each of a checkout's new rows that the file may have had before the gap."""
+    """Add a conflict for each of a checkout's new rows that the file may have had before the gap.
+
+    `gap.hidden` has the rows that the file was not showing then, and so cannot have deleted.
+    """
     for table_no, keys in by_table(row for row in inserted if row not in gap.hidden).items():
         table = workspace.tables[table_no]
         if table.app.name not in gap.tables:
             continue
         for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
             row = table_no, key
+            # `newest([])` is the row's oldest write that still shows.
             if _predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
                 add_conflict(workspace, table, stored, gap.noticed_ms)
 
@@ -46,7 +50,10 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
 
 
 def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
-    """Return whether a write is old enough to have been in the file, so that its row may have been deleted there."""
+    """Return whether a write is old enough to have been in the file, so that its row may have been deleted there.
+
+    The gap lasted from the file's last checkout, at `synced_ms`, until `noticed_ms`.
+    """
     is_own = rank[SITE_OF_RANK] == workspace.context.site  # then it needed no checkout to be in the file
     if store_rows.written_ms(rank) > (gap.noticed_ms if is_own else gap.synced_ms):
         return False
@@ -57,4 +64,5 @@ def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:
 def _has_losing_delete(workspace: Workspace, row: RowId) -> bool:
     """Return whether an open conflict already offers the user this device's delete of the row."""
     details = (each.detail for each in file_conflicts.of_row(workspace.tx, row) if each.status is Status.OPEN)
+    # A conflict without a column is about the whole row. Its first side is ours, and has no value if it is a delete.
     return any(each.column is None and each.first.value is None for each in details)

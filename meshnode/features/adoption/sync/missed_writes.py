@@ -40,13 +40,17 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     if key is None or new is None or not new.whole:
         return {}
     move = _Move(workspace, row, heads, old, new)
+    # This device's own delete of the row, as opposed to a move.
     delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
     return {row: changes, (table.no, key): []} if changes else {}  # the empty entry has the new key decided again
 
 
 class _Move:
-    """Another device's renumbering of a row. `heads` are the writes to its old key that nothing knowingly replaced."""
+    """Another device's renumbering of a row. `heads` are the writes to its old key that nothing knowingly replaced.
+
+    `old` and `new` are the store's rows under the two keys. `_payloads` has the cells of the old key's events, by rank.
+    """
 
     def __init__(self, workspace: Workspace, row: RowId, heads: RowHeads, old: StoreRow, new: StoreRow) -> None:
         self._workspace = workspace
@@ -76,7 +80,10 @@ class _Move:
         return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
 
     def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:
-        """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""
+        """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions.
+
+        `edits` has the write to repeat for each column. `repeated` also has those that changed no column.
+        """
         cells = {}
         for reference in self._table.app.references:
             for name in edits.keys() & reference.columns:
@@ -99,7 +106,7 @@ class _Move:
         return [each for each in own if each.kind is Kind.UPSERT and name in each.cells]
 
     def _has_seen(self, write: Write, name: str) -> bool:
-        """Return whether a write to the old key replaced the value that the new key has."""
+        """Return whether a write to the old key had seen the value that the new key has in a column, if it has any."""
         included, values = write.included(name), self._new.values
         seen = (cells[name] for rank, cells in self._payloads.items() if name in cells and rank in included)
         return name not in values or any(same_value(values[name], each) for each in seen)

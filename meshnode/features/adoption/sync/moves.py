@@ -5,6 +5,8 @@ links. Each child gets the new reference. If that is part of the child's own key
 
 A move happens with all that follows from it, or not at all. It is refused if a copy could lose a value, as when a row
 has an unsigned change or cells for a newer version of the application.
+
+`wanted` has the new key or foreign key values of each row to move.
 """
 
 from __future__ import annotations
@@ -56,6 +58,7 @@ def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[R
     while True:
         mover = _Mover(workspace, {row: cells for row, cells in wanted.items() if row not in refused})
         changes = mover.changes()
+        # Both are wanted moves: `causes` leads from a child back to the move that it follows.
         failed = {*mover.problems, *(mover.causes[row] for row in old_keys(changes) if _has_conflict(workspace, row))}
         if not failed:
             return changes
@@ -133,7 +136,10 @@ class _Mover:
         return self._stored[row]
 
     def _write_whole(self, row: RowId, stored: StoreRow, moved: RowId, values: Values) -> list[LocalChange]:
-        """Return the writes that copy a row to the key `moved`: none if that would lose a value, or it is there."""
+        """Return the writes that copy a row to the key `moved`, where it gets `values`.
+
+        There are none if an equal row is there already, or if the move is refused, which is recorded in `problems`.
+        """
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         base = base_rows.get(workspace.tx, row)
         present = store_rows.load(workspace.tx, table, moved[1])
@@ -160,13 +166,14 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     found = (each for each in file_conflicts.of_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
     for conflict in found:
         is_open, hides_row = conflict.status is Status.OPEN, conflict.active
+        # An open conflict that hides the row does not count, because the move is what ends it.
         if (is_open and not hides_row) or (hides_row and not is_open):
             return True
     return False
 
 
 def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:
-    """Yield the rows that refer to a row through values that change."""
+    """Yield each row that refers to `row` by values that differ between `old` and `new`, with its foreign key."""
     table = workspace.tables[row[0]]
     for child_table in workspace.tables.values():
         for reference in (each for each in child_table.app.references if each.parent == table.app.name):
@@ -174,9 +181,11 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
             claim = reference.target.claim([old.get(name) for name in reference.parent_columns])
             if claim is None or not differing(old, new, names):
                 continue
+            # A token is the extra key column that tells apart rows with one id.
             token = old[table.token] if table.token is not None and reference.target.is_key else None
             for _, child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
                 base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
+                # The index also lists rows that refer here by another foreign key, or only in the file.
                 if base is None or reference.target.claim(reference.parent_values(base.mesh_row)) != claim:
                     continue
                 if references.decode(reference, base.mesh_row) == token:  # and not another row with the same id

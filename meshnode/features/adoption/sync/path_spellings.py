@@ -23,6 +23,7 @@ def as_in_base(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRow
     """Return a row of the file, with its unchanged paths spelled as they were when it was last synced."""
     if not table.app.paths:
         return row
+    # The key itself may be a path, so look the row up under each spelling of it.
     claims = (table.app.uniques[0].claim(table.app.key_of(key)) for key in _key_spellings(table, row))
     found = (base_rows.holder(workspace.tx, table.no, claim) for claim in claims)
     return _respell(workspace, table, row, (each[1].file_row for each in found if each))
@@ -33,7 +34,7 @@ def as_in_store(workspace: Workspace, table: BoundTable, row: FileRow) -> FileRo
     if not table.app.paths:
         return row
     keys = _key_spellings(table, row)
-    if table.token is not None:
+    if table.token is not None:  # the stored key has an extra column, so several rows may match
         keys = [each for key in keys for each in table.keys_like(workspace.tx, key)]
     found = (store_rows.load(workspace.tx, table, table.encode_key(key)) for key in keys)
     return _respell(workspace, table, row, (each.values for each in found if each and each.whole))
@@ -44,7 +45,7 @@ def make_relative(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
     capture, now_ms = Capture(workspace, table), workspace.now_ms
     for row in rows:
         old = as_in_base(workspace, table, row)
-        if old.key != row.key:
+        if old.key != row.key:  # the path is in the key: delete the absolute one, and insert the relative one
             capture.read([FileRow(old.key, None, Note(now_ms)), row])
             key_changes.record(workspace, table, [KeyChange(row.key, [old.key], was_taken=False)])
         elif old != row:
@@ -63,7 +64,7 @@ def _respell(workspace: Workspace, table: BoundTable, row: FileRow, versions: It
     Under the root /music, the file's /music/a.mp3 reads as a.mp3. If the mesh has it as /music/a.mp3, that is kept.
     """
     app, path_columns = table.app, table.app.paths.roots.keys()
-    read = row.values or app.named(row.key)
+    read = row.values or app.named(row.key)  # a deleted row has only its key
     spellings = []  # later ones take precedence
     for reference in app.references:
         if path_columns & reference.columns and (parent := workspace.shown_parent(reference, read)):

@@ -39,9 +39,10 @@ class _Claimant(NamedTuple):
 def plan(
     workspace: Workspace, table: BoundTable, rule: Rule, hidden: Mapping[bytes, BaseRow], pinned: Collection[bytes]
 ) -> dict[bytes, int]:
-    """Return the new numbers of this device's rows, by key, given some hidden rows and those that cannot move."""
+    """Return the new numbers of this device's rows, by key, given `hidden` rows and `pinned` ones that cannot move."""
     by_series, numbers = defaultdict(list), dict[bytes, int]()
     for base in hidden.values():
+        # Only an integer can be renumbered, and a row without a claim is outside the rule.
         if (
             _needs_number(table, rule, base)
             and type(base.file_row.get(rule.counter)) is int
@@ -49,9 +50,9 @@ def plan(
         ):
             # With the counter set to 0, all rows of a series have the same claim.
             by_series[rule.claim_in(table.checks.claims({**base.file_row, rule.counter: 0}))].append(base.file_row)
-    for views in by_series.values():
-        series = _Series(workspace, table, rule, views[0], pinned)
-        moves = series.walk(sorted({each[rule.counter] for each in views}))
+    for rows in by_series.values():
+        series = _Series(workspace, table, rule, rows[0], pinned)
+        moves = series.walk(sorted({each[rule.counter] for each in rows}))
         numbers.update((each.key, number) for each, number in moves if each.author == workspace.context.site)
     return numbers
 
@@ -83,7 +84,11 @@ def _needs_number(table: BoundTable, rule: Rule, base: BaseRow) -> bool:
 
 
 class _Series:
-    """The series that `example` is a row of."""
+    """The series that `example` is a row of.
+
+    `_queues` has each author's rows that wait for a number, and `_pinned` the keys of those that cannot move. If the
+    number is in the key, `_token` names the extra key column that dates a row's insert. Otherwise it is None.
+    """
 
     def __init__(
         self, workspace: Workspace, table: BoundTable, rule: Rule, example: Values, pinned: Collection[bytes]
@@ -97,7 +102,7 @@ class _Series:
         self._queues: dict[bytes, deque[_Claimant]] = defaultdict(deque)  # by author
 
     def walk(self, clashes: list[int]) -> Iterator[tuple[_Claimant, int]]:
-        """Yield each row that moves, with its new number."""
+        """Yield each row that moves, with its new number. `clashes` has the contested numbers, in ascending order."""
         end = clashes[0]
         for start in clashes:
             if start < end:  # the walk from an earlier clash has passed this one
@@ -134,6 +139,7 @@ class _Series:
         """Return whether `holder` should pass its number to `earlier`, a queued row by the same author.
 
         If an author's invoice 7 has lost its number, its invoice 8 moves up too, so that the two stay in order.
+        `losers` are the hidden rows that want the same number.
         """
         token = self._token
         # In a clash over an id the lower token wins, so a younger row would only lose the number again.
@@ -156,7 +162,7 @@ class _Series:
         if self._token is not None:
             author = store_rows.author(self._tx, (self._table.no, key))
             return _Claimant(number, token_keys.born_ms(base.values[self._token]), key, author, base)
-        if (stored := store_rows.load(self._tx, self._table, key)) is None:
+        if (stored := store_rows.load(self._tx, self._table, key)) is None:  # not signed yet
             return _Claimant(number, 0, key, b"", base)
         rank = stored.newest(self._rule.names or self._table.app.claimed)
         return _Claimant(number, store_rows.written_ms(rank), key, rank[SITE_OF_RANK], base)

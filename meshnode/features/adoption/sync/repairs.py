@@ -66,7 +66,11 @@ class MissingValuesError(UsageError):
 
 
 class Repairs:
-    """Collects the repairs of one checkout. `before` has the rows as the file has them, and `verdicts` as decided."""
+    """Collects the repairs of one checkout. `before` has the rows as the file has them, and `verdicts` as decided.
+
+    `_changes` has the repairs to sign next, and `_repaired` the rows that have had one, since none is repaired twice.
+    `_can_repair` adds a row to `postponed` if its repair must wait. A verdict's `unmet` references have no parent.
+    """
 
     def __init__(
         self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
@@ -98,13 +102,13 @@ class Repairs:
         """Return the repairs that change no key. Each step adds its own to `_changes`."""
         for row, verdict in verdicts.items():
             base = verdict.base
-            if base.hidden is Hidden.ORPHAN:
+            if base.hidden is Hidden.ORPHAN:  # its parent is deleted or hidden
                 self._restore_parents(row, base, verdict.missing)
-            if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:
+            if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:  # a write has outlived its delete
                 self._changes.update(merged_rows.delete_remainder(self._workspace, row))
-            if base.hidden is Hidden.DUPLICATE:
+            if base.hidden is Hidden.DUPLICATE:  # another row is shown in its place
                 self._list_equal_sums(row, base)
-            if base.problem:
+            if base.problem:  # the store's version is invalid
                 self._make_valid(row, base)
             self._finish_rename(row)
             self._overrule_defaults(row)
@@ -117,10 +121,11 @@ class Repairs:
         """Return the changes that repeat this device's writes to rows which another device has renumbered."""
         workspace, changes = self._workspace, dict[RowId, list[LocalChange]]()
         for row in (each for each in decided if workspace.tables[each[0]].app.has_moving_key):
+            # A deleted row has no verdict, unless a concurrent edit has left it incomplete.
             is_gone = row not in self._verdicts or self._verdicts[row].base.hidden is Hidden.INCOMPLETE
             if is_gone and row not in self._repaired and may_write(workspace.context):
                 changes.update(missed_writes.repeat(workspace, row))
-        self._repaired.update(row for row in changes if changes[row])
+        self._repaired.update(row for row in changes if changes[row])  # the new keys have empty entries
         return changes
 
     def _move(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
@@ -182,14 +187,14 @@ class Repairs:
         """Return the changes that copy this device's values from hidden duplicates to the rows shown instead."""
         changes: dict[RowId, list[LocalChange]] = {}
         for row, (base, _) in verdicts.items():
-            if not base.merged or row in self._merged:
+            if not base.merged or row in self._merged:  # no `merge` rule hides it, or it is done
                 continue
             if (row[0], base.rival) in changes:  # a second duplicate must start from the result of the first
                 continue
             merge = merged_rows.find(self._workspace, row, base)
             if merge is None or not merge.own_columns:
                 continue
-            if not merge.is_ready:
+            if not merge.is_ready:  # the file lacks the latest version of one of the two rows
                 self.postponed.add(row)
             elif self._can_repair(row, None):
                 self._merged.add(row)
@@ -210,13 +215,16 @@ class Repairs:
     def _follow_parent(
         self, row: RowId, base: BaseRow, reference: Reference, renamed: Mapping[tuple[int, bytes], Values]
     ) -> Values:
-        """Return the cells that lead to a parent's new key, if this device made the row refer to the old one."""
+        """Return the cells that lead to a parent's new key, if this device made the row refer to the old one.
+
+        `renamed` has the parents whose unique values this checkout changes, by table and old encoded value.
+        """
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         if (row, reference.cell) in self._followed:  # following swapped keys would never end
             return {}
         claim = reference.target.claim(reference.parent_values(base.mesh_row)) or b""
         parent = renamed.get((workspace.parent_table(reference).no, claim)) or moved_parent(workspace, reference, base)
-        if parent is None or None in map(parent.get, reference.parent_columns):
+        if parent is None or None in map(parent.get, reference.parent_columns):  # a null cannot be referred to
             return {}
         if not self._wrote_reference(row, reference) or not self._can_repair(row, None):
             return {}
@@ -227,10 +235,11 @@ class Repairs:
         """Yield each of this device's hidden rows that may leave a contested id, with an unused one."""
         workspace = self._workspace
         hidden = (row for row, verdict in verdicts.items() if verdict.base.hidden)
+        # A table without per-device id blocks has consecutive ids, which `_renumber` handles.
         for table_no, keys in by_table(row for row in hidden if workspace.tables[row[0]].has_blocks).items():
             table = workspace.tables[table_no]
-            found = id_clashes.renumberable(workspace, table, {key: verdicts[table_no, key].base for key in keys})
-            rows = [(table_no, key) for key in found if self._can_repair((table_no, key), None)]
+            movable = id_clashes.renumberable(workspace, table, {key: verdicts[table_no, key].base for key in keys})
+            rows = [(table_no, key) for key in movable if self._can_repair((table_no, key), None)]
             yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
     def _wrote_reference(self, row: RowId, reference: Reference) -> bool:
@@ -246,9 +255,11 @@ class Repairs:
         """Restore the file's valid version of a row, if this device made the latest of the edits that broke it."""
         workspace, table = self._workspace, self._workspace.tables[row[0]]
         stored = store_rows.load(workspace.tx, table, row[1])
+        # If the checks pass, a trigger has refused the row, which no repair can change.
         if stored is None or row in self._repaired or not table.checks.problem({**stored.values, **base.kept}):
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
+            # Only a combination of two devices' writes to the columns in a CHECK is repaired.
             authors = {stored.newest([name])[SITE_OF_RANK] for name in table.app.checked}
             if len(authors) < 2 or (earlier := last_valid_version(workspace, row, base)) is None:
                 return
@@ -326,11 +337,15 @@ class Repairs:
                     file_conflicts.keep_value(tx, row, name, lost, shown, self._workspace.now_ms)
 
     def _list_equal_sums(self, row: RowId, base: BaseRow) -> None:
-        """Record conflicts for a row that has just become a duplicate, if that may lose an increment to a sum."""
+        """Record conflicts for a row that has just become a duplicate, if that may lose an increment to a sum.
+
+        A sum is a column whose merge rule adds up the devices' increments.
+        """
         before = self._before[row]
         if before is not None and before.hidden is not Hidden.DUPLICATE and row not in self._counted:
             self._counted.add(row)
             if changes := merged_rows.list_equal_sums(self._workspace, row, base):
+                # The conflicts belong to the rival, the row that is shown instead.
                 self._changes.setdefault((row[0], base.rival or b""), []).extend(changes)
 
     def _finish_rename(self, row: RowId) -> None:
@@ -397,7 +412,10 @@ def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Value
 
 
 def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
-    """Return the cells of a valid version that, written over the store's version, make it valid again."""
+    """Return the cells of a valid version that, written over the store's version, make it valid again.
+
+    `base` has the valid version. Values that no event can carry are left out.
+    """
     changed = differing(base.values, stored, table.app.columns)
     # Write all that the CHECKs read, so that two concurrent repairs cannot combine into another invalid row.
     names = [name for name in table.app.columns if name in table.app.checked]
@@ -409,7 +427,11 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
 
 
 def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
-    """Return the encoded key of the row that a foreign key refers to, or None if it does not refer to a key."""
+    """Return the encoded key of the row that a foreign key refers to.
+
+    Return None if the foreign key is null, refers to another unique index than the key, or needs a token that is
+    unknown. A token is the extra key column that tells apart rows with one id.
+    """
     table, wanted = workspace.parent_table(reference), reference.parent_values(child)
     if not reference.target.is_key or not limits.is_valid_key(wanted):
         return None
@@ -419,7 +441,7 @@ def parent_key(workspace: Workspace, reference: Reference, child: Values) -> byt
         if token is None:  # the author named no particular row, so take the first with this key
             rows = token_keys.rows_with_key(workspace.tx, table.no, key)
             token = rows[0][0] if rows else None
-        if not isinstance(token, int):
+        if not isinstance(token, int):  # there is no such row, or the author left the reference dangling
             return None
         key[table.token] = token
     return table.encode_key(key)

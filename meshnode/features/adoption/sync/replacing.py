@@ -27,7 +27,11 @@ _NO_SUCH_ROW: Final = -1  # a token that no row of the store has
 
 
 class Replacer:
-    """Takes the rows of one table, over several transactions."""
+    """Takes the rows of one table, over several transactions.
+
+    `_differs` says that some row is not in the mesh. Rows queued as `FIRST` are checked out together, before all
+    others.
+    """
 
     def __init__(self, table: BoundTable) -> None:
         self._table = table
@@ -51,6 +55,7 @@ class Replacer:
         The application then never sees the table without its first rows, such as a root folder.
         """
         tx, table_no = workspace.tx, self._table.no
+        # Writes that were captured earlier are given up with the rows.
         tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ?", (table_no,))
         page = row_states.page(tx, table_no, b"", BATCH_ROWS) if self._differs else []
         pending_rows.add(tx, [(table_no, key) for key, _, _ in page], FIRST)

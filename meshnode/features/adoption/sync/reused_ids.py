@@ -20,14 +20,14 @@ from meshnode.store.tables import token_keys
 
 def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note) -> bool:
     """Return whether a note shows an insert that may have found the id of the store's row `key` free."""
-    born_ms = token_keys.born_ms(key[table.key_names[-1]])
+    born_ms = token_keys.born_ms(key[table.key_names[-1]])  # when the store's row was inserted
     if note.inserted_ms is None or note.inserted_ms == born_ms:
-        return False
+        return False  # there was no insert, or it created the store's row
     if note.deleted_ms is not None and note.deleted_ms <= note.inserted_ms:
-        return True
+        return True  # the application deleted the id first
     events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
     if events and events[-1].columns is None:
-        return True
+        return True  # the store's row is deleted
     # The file had the row if it predates adoption, or if this device wrote it before the insert.
     was_written = note.first_ms != note.inserted_ms or any(each.site == workspace.context.site for each in events)
     return born_ms > 0 and not was_written
@@ -37,11 +37,12 @@ def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserte
     """Return whether the values show an inserted row to be unrelated to `key`, and if so record the conflict."""
     stored = store_rows.load(workspace.tx, table, table.encode_key(key))
     stored = key_changes.load_renumbered(workspace, table, stored) or stored
+    # Without a distinctive value, such as a text, nothing shows that the rows are unrelated.
     if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
         return False
     likeness = Likeness(workspace.tx, table, [(table.encode_key(stored.values), BaseRow(stored.values))])
     if likeness.is_same_row(stored.values, inserted):
         return False
-    if stored.whole:
+    if stored.whole:  # there is no delete to offer if it is deleted already
         missed_deletes.add_conflict(workspace, table, stored, note.written_ms)
     return True

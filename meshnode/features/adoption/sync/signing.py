@@ -16,6 +16,9 @@ user's edit, and a *doubt* is a possible conflict over one. In arguments, `own` 
 
 A base has three layers: `values` is the store's row as the file last saw it, `kept` has the values that only the file
 has, and `mapped` has the keys and references that a checkout wrote differently, such as a null for a deleted parent.
+
+A row's *checkout* writes the store's version to the file. A stored row is `whole` unless it is deleted, or is only what
+a concurrent edit has left of a deleted row. A `sum` column has a merge rule that adds up the devices' increments.
 """
 
 from __future__ import annotations
@@ -83,7 +86,7 @@ def sign(workspace: Workspace) -> Signed:
     tx, context = workspace.tx, workspace.context
     may_sign = may_write(context)
     if may_sign:
-        workspace.requeue(Queue.DEFERRED)
+        workspace.requeue(Queue.DEFERRED)  # retry the rows that waited for the right to write, or a large value
     found_page = SigningPage(workspace, Queue.FOUND, PAGE_ROWS, PAGE_BYTES)
     member = context.membership.by_site.get(context.site)
     writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
@@ -127,7 +130,10 @@ def sign(workspace: Workspace) -> Signed:
 def _sign_row(
     workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, new_doubts: list[Doubt], may_sign: bool
 ) -> list[LocalChange]:
-    """Return the changes to sign for a queued row. Update its base, record its conflicts, and extend `new_doubts`."""
+    """Return the changes to sign for a queued row. Update its base, record its conflicts, and extend `new_doubts`.
+
+    `at_ms` is when the application wrote. Unless this device `may_sign`, a row with changes is deferred.
+    """
     table = workspace.tables[row[0]]
     base, stored = page.base(row), page.stored(row)
     if base is None or base.unsigned is None:  # signed already, for example as the second half of a key change
@@ -148,7 +154,7 @@ def _sign_row(
     if (outcome.changes or outcome.losers.doubts) and not may_sign:
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
-        if not workspace.context.env.writes_paused():
+        if not workspace.context.env.writes_paused():  # a pause is temporary, and needs no notice
             workspace.notice(UNSIGNED, table, sample)
         return []
     if outcome.lacks_content and outcome.base is base:  # the whole change waits for a large value
@@ -169,7 +175,7 @@ def _sign_row(
     elif outcome.uncertain:
         changes = [replace(each, view=View(uncertain=outcome.uncertain)) for each in changes]
     if outcome.base is None:
-        file_conflicts.keep_deleted_row(workspace.tx, row, base.values)
+        file_conflicts.keep_deleted_row(workspace.tx, row, base.values)  # its open conflicts may have to restore it
     if changes and unsigned.new_key is not None:
         # The delete is half of a key change. Sign the new key now, because the two must be adjacent.
         delete, *duplicate_deletes = changes
@@ -199,7 +205,10 @@ class _Outcome(msgspec.Struct):
 
 
 class _RowSigner:
-    """Decides what one captured change does to the store. It writes nothing but notices."""
+    """Decides what one captured change does to the store. It writes nothing but notices.
+
+    `parents` has the row that each foreign key refers to in the file, or None. `_outcome` collects the result.
+    """
 
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow | None, at_ms: int) -> None:
         self._workspace = workspace
@@ -232,6 +241,7 @@ class _RowSigner:
         if unsigned.action is Action.FOUND:
             return False  # the file may have the only copy of that value
         workspace, outcome, stored = self._workspace, self._outcome, self._stored
+        # A row that lacks its large value looks deleted, so there is nothing to compare with yet.
         if stored is not None and not stored.whole and is_unreadable(workspace, self._row):
             outcome.lacks_content = True
             return True
@@ -254,6 +264,7 @@ class _RowSigner:
             return
         self._outcome.changes.append(self._table.change(self._base.values, None))
         for key, base in self._duplicates():
+            # A duplicate by a `merge` rule may have values that this row lacks, which are kept as a conflict.
             merged = merged_rows.find(self._workspace, (self._table.no, key), base)
             self._outcome.changes += merged.delete() if merged else [self._table.change(base.values, None)]
 
@@ -334,14 +345,18 @@ class _RowSigner:
         after = replace(base, values=values, kept=kept, mapped=mapped, unsigned=None, outdated=outdated)
         if postponed := losers.postponed:  # these columns are signed later
             after.unsigned = Unsigned(Action.UPDATE, unproven=postponed, exact=unsigned.exact, postponed=postponed)
-        if any(values.get(rule.cell) for rule in table.app.undeclared):  # a row exempt from a rule has one unique less
+        # A row that is exempt from a profile's unique rule no longer claims that value.
+        if any(values.get(rule.cell) for rule in table.app.undeclared):
             after.claims = table.checks.claims(after.file_row)
         self._outcome.base = after
         return after
 
     def _may_skip_checkout(self, after: BaseRow, payload: Values, parents: _Parents) -> bool:
-        """Return whether neither the row's parents nor the profile's unique rules call for a checkout of it."""
-        rules = self._table.app.undeclared
+        """Return whether neither the row's parents nor the profile's unique rules call for a checkout of it.
+
+        `after` is the row's next base, and `payload` has the cells being signed.
+        """
+        rules = self._table.app.undeclared  # those that no index enforces
         if rules and not payload:  # it may be queued only because a rule is new, which other rows may break too
             return False
         is_exempt = rules and any(after.values.get(rule.cell) for rule in rules)
@@ -354,9 +369,11 @@ class _RowSigner:
         """
         table, base, outcome = self._table, self._base, self._outcome
         own, defaults = base.mesh_row, table.checks.defaults
+        # A null needs no event, unless other files would show the column's default instead.
         cells = {name: own.get(name) for name in table.app.columns if own.get(name) is not None or name in defaults}
         is_mapped = base.mapped or any(parent and parent.mapped for parent in parents.values())
         has_rules = table.app.undeclared or table.profile.together
+        # A plain insert's base has only the key in `values`, and only the cells to sign in `kept`.
         has_other_cells = len(base.values) > len(table.key_names) or not base.kept.keys() <= cells.keys()
         if is_mapped or has_rules or has_other_cells or outcome.lacks_content:
             return False
@@ -511,7 +528,7 @@ class _RowSigner:
                 rank = stored.state.columns.get(name)
                 is_edit = rank is not None and not workspace.provenance(self._table).came_with_migration(rank)
                 is_uncertain = is_edit and same_value(stored.values[name], self._base.mesh_row.get(name))
-            if is_uncertain and name not in unsigned.postponed:
+            if is_uncertain and name not in unsigned.postponed:  # a postponed column is from an earlier migration
                 yield name
 
     def _edits_to_merge(self, unsigned: Unsigned, stored: StoreRow) -> list[str]:
@@ -520,10 +537,12 @@ class _RowSigner:
         rules = workspace.merge_rules(self._table) if unsigned.action is Action.UPDATE else {}
         merged = [name for name in unsigned.written if rules.get(name, MergeRule.LATEST) is not MergeRule.LATEST]
         unseen = differing(stored.values, self._base.values, [name for name in merged if name in ranks])
+        # A rule merges two writes only if every device can tell that they were concurrent.
         return [name for name in unseen if derives_conflict_with(workspace.context, workspace.tx, ranks[name])]
 
     def _shows_default(self, name: str, value: Any, stored: StoreRow) -> bool:
         """Return whether every file shows this value in the column without an event."""
+        # The value may be computed from a dropped column that this device has edited.
         if has_edited_dropped(self._table, stored, self._workspace.context.site, stored.newest([])):
             return False  # another device's migration may compute something else, if it has missed that edit
         if name in self._workspace.bindings[self._table.no].renamed:
@@ -605,6 +624,7 @@ def create_row(
     """Return the changes that make a row have exactly these cells.
 
     The delete clears what is left of an earlier row, and tells other devices that the write is not an edit of it.
+    `key_bytes` is the size of the encoded key, if the caller has it.
     """
     cleared = stored is None or not needs_delete_first(stored.state, workspace.context.site)
     writes = [table.change(key, part) for part in limits.payloads(cells, key_bytes or len(table.encode_key(key)))]

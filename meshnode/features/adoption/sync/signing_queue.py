@@ -75,13 +75,14 @@ class SigningPage:
         """
         if is_current and row in self._uncontested:
             self.current[row] = None
-        self._unflushed.setdefault(row[0], {})[row] = self._bases[row]
+        self._unflushed.setdefault(row[0], {})[row] = self._bases[row]  # the old base, which `flush` replaces
         self._bases[row] = base
+        # These were computed before signing, and a key change may finish the row a second time.
         self._without_events.discard(row)
         self._uncontested.discard(row)
 
     def flush(self) -> None:
-        """Store the finished rows."""
+        """Store the finished rows' bases, take them off the signing queue, and queue those that need a checkout."""
         tx = self._workspace.tx
         before = {row: base for rows in self._unflushed.values() for row, base in rows.items()}
         self._unflushed.clear()

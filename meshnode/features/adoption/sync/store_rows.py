@@ -32,7 +32,11 @@ class StoreRow:
     whole: bool  # it exists, and is not what an edit left of a deleted row
 
     def newest(self, columns: Iterable[str]) -> Rank:
-        """Return the rank of the latest write to any of these columns, or else of the row's earliest event."""
+        """Return the rank of the latest write to any of these columns.
+
+        If none has been written, return that of the row's oldest cell, which is usually its insert. For a row without
+        cells, return that of its latest event.
+        """
         ranks = self.state.columns
         written = [ranks[name] for name in columns if name in ranks]
         return max(written) if written else min(ranks.values(), default=self.latest)
@@ -112,6 +116,7 @@ def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
     """Return whether a row's last delete ended a key change (profile §4.7).
 
     A key change is three adjacent events of a changeset: delete the old key, write the new one, delete the old again.
+    An event's *mark* is its changeset and its place in that, or None if it is in none.
     """
     if state.tombstone is None or not (last := mark_of(state.tombstone[SITE_OF_RANK], hlc_of_rank(state.tombstone))):
         return False
@@ -127,7 +132,10 @@ def read_cell(tx: Tx, table: BoundTable, row: StoreRow, column: str) -> Any:
 
 
 def carry_over(tx: Tx, table: BoundTable, row: StoreRow, renamed: Mapping[str, str]) -> Values:
-    """Return the values that a row has only under the former names of its columns."""
+    """Return the values that a row has only under the former names of its columns.
+
+    `renamed` maps new names to former ones. A former name that the table uses again belongs to another column.
+    """
     return {
         name: read_cell(tx, table, row, former)
         for name, former in renamed.items()

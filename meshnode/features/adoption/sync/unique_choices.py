@@ -38,6 +38,7 @@ _CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remember
 def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
     """Publish that the user wants a row's rival to be shown instead. A reader's choice stays on its device."""
     table, choice = workspace.tables[row[0]], _choice_id(workspace, row, rival)
+    # This device's definition of the table, which keeps only its latest choices.
     own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
     if own is not None and own.file is not None and choice is not None and may_write(workspace.context):
         file = replace(own.file, choices=(*own.file.choices, choice)[-_CHOICES_KEPT:])
@@ -60,6 +61,7 @@ def rows_with_new_choice(workspace: Workspace) -> list[RowId]:
     """Return the hidden rows whose conflict is undecided here, although a member has published a choice."""
     rows = []
     for table in workspace.tables.values():
+        # A choice's id starts with a hash of the hidden row's key.
         chosen = {each[:_KEY_BYTES] for each in workspace.mesh.table(table.schema, table.name).choices}
         keys = file_conflicts.undecided_keys(workspace.tx, table.no) if chosen else []
         rows += [(table.no, key) for key in keys if _key_hash(key) in chosen]
@@ -81,15 +83,18 @@ def _key_hash(key: bytes) -> bytes:
 
 
 def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:
-    """Return the event that gave a row its unique values. A choice writes them again, but is not their source."""
-    claimed = workspace.tables[row[0]].app.claimed
+    """Return the rank of the last event that changed a row's unique values.
+
+    Resolving a clash writes the same values again, which does not count.
+    """
+    claimed = workspace.tables[row[0]].app.claimed  # the columns that a unique index reads
     rank, values = None, Values()
     for event in whole_rows.history(workspace.tx, *row):
         cells = {name: value for name, value in (event.columns or {}).items() if name in claimed}
         if event.columns is not None and (rank is None or differing(cells, values, cells)):
             rank = event.rank
         values.update(cells)
-    return rank or stored.newest(claimed)
+    return rank or stored.newest(claimed)  # the events may have left the log
 
 
 def clashing_columns(workspace: Workspace, table: BoundTable, base: BaseRow) -> tuple[str, ...]:

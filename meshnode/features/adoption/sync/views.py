@@ -40,7 +40,11 @@ from meshnode.store.tables.pending_rows import RowId
 
 
 class FileView:
-    """Adds a file's view to the changes for one row. `shown` is the store's version that the file last had."""
+    """Adds a file's view to the changes for one row. `shown` is the store's version that the file last had.
+
+    `_unseen` has the rank of each write that the events will leave out, and `_lost` the lost values, both by column. A
+    conflict's `column` is None if one side is a delete. That side's value is then None, and the other's is the row.
+    """
 
     def __init__(
         self, workspace: Workspace, row: RowId, stored: StoreRow, shown: Values, changes: Sequence[LocalChange]
@@ -60,12 +64,13 @@ class FileView:
     ) -> None:
         """Keep both sides of a conflict. `written_by_app` has the columns that are certainly edits."""
         if self._workspace.merge_rules(self._table).get(column or "") is MergeRule.LATEST:
-            return
+            return  # such a column never conflicts
         tx, now_ms = self._workspace.tx, self._workspace.now_ms
         if not self._share(column, ours.value, theirs.rank, set(written_by_app)):
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms)
         elif column is None and ours.value is not None and self._changes:
-            # The shared conflict loses the cells that are written later, so a closed record keeps all that came back.
+            # Our row is restored over a delete. Later writes remove cells from the shared conflict, so a resolved
+            # record here keeps the whole restored row.
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
 
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
@@ -99,9 +104,9 @@ class FileView:
             return False
         if column is None and value is None:  # our delete against their edits, which it leaves out already
             return bool(self._unseen) and all(map(self._can_share, self._unseen.values()))
-        if column is None and self._changes:
+        if column is None and self._changes:  # our row beats their delete
             return self._share_restored_row(rank)
-        if column is None:
+        if column is None:  # their delete beats our row
             return self._share_deleted_row(value, rank, written_by_app)
         if rank != self._stored.state.columns.get(column):  # an event can only leave out the cell's current value
             return False
@@ -109,6 +114,7 @@ class FileView:
         if ours_wins:
             self._unseen[column] = rank
             return True
+        # Ours has lost. Share it only if it is an edit, rather than an outdated value.
         return (column in written_by_app or self._is_only_in_file(column, value)) and self._add_lost_values(
             {column: value}
         )
@@ -116,8 +122,9 @@ class FileView:
     def _share_restored_row(self, delete: Rank) -> bool:
         """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
         written = {name for each in self._changes for name in without_internal(each.columns or {})}
+        # Columns with the merge rule `latest` never conflict.
         cleared = written - self._stored.values.keys() - self._workspace.latest_columns(self._table)
-        if not cleared or delete != self._stored.state.tombstone:
+        if not cleared or delete != self._stored.state.tombstone:  # an event can only leave out the row's latest delete
             return False
         self._unseen.update(dict.fromkeys(sorted(cleared), delete))
         return True
@@ -125,7 +132,7 @@ class FileView:
     def _share_deleted_row(self, row: Values, delete: Rank, written_by_app: set[str]) -> bool:
         """Try to sign the edits in the file's row as values that lost to a delete. Return success."""
         state = self._stored.state
-        if delete != state.tombstone:
+        if delete != state.tombstone:  # an event can only leave out the row's latest delete
             return False
         if state.exists and delete[SITE_OF_RANK] == self._workspace.context.site:
             return False  # an upsert by the deleter would make what is left of the row pass for a whole one
@@ -163,6 +170,7 @@ class FileView:
         """
         state, renamed = self._stored.state, self._workspace.bindings[self._table.no].renamed
         for name in state.cleared(name for each in self._changes for name in each.columns or ()):
+            # A renamed column may only seem cleared, because its value is stored under the former name.
             if state.tombstone and self._shown.get(name) is not None and name not in renamed:
                 yield name, state.tombstone
 
@@ -174,6 +182,7 @@ class FileView:
         cells = {name: (stored.state.columns[name], stored.values[name]) for name in changed}
         conversions = Conversions(self._workspace, self._row, stored)
         for name, (rank, value) in {**cells, **self._edits_in_newer_columns()}.items():
+            # A migration's conversion of a value that the file showed is no edit.
             if not conversions.yields_to_file(name, rank, value, self._shown):
                 yield name, rank
 
