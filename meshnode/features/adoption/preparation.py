@@ -12,6 +12,10 @@ starts from what the file then has. A crash or a concurrent migration therefore 
 A *round* syncs the file once. Its *base* is the store's record of its rows, and its *position* identifies the last
 checkout, in which the store's changes were written to it. New ids come from per-device ranges, or *blocks*, unless the
 profile makes them *dense*: consecutive across all devices.
+
+A `stamp` is the file's own copy of its position, or None if it has none, and a `catalog` is its schema. A table with
+`Scan.MATCH` has no base yet. `state.existing` says how its rows relate to the mesh's: they are a COPY, unrelated rows
+to MERGE, or those of a NEW database, which are replaced. CURRENT is the file that the store was just moved out of.
 """
 
 from __future__ import annotations
@@ -68,11 +72,14 @@ class Preparation:
 
     @property
     def problem(self) -> str:
-        """Why a table cannot become current."""
+        """Why a table cannot sync, or an empty string: the application has yet to create it, or its key differs."""
         return empty_file.RUN_APPLICATION if self._needs_application else self._problem or self._token_problem
 
     def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
-        """Leave the file with its triggers and an expected position. Raises FileChangedError."""
+        """Leave the file with its triggers and an expected position. Raises FileChangedError.
+
+        `sign_captured` signs the writes that were captured earlier. It is called before the base is discarded.
+        """
         session = self._session
         with app_file.transaction(db):
             catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
@@ -115,10 +122,14 @@ class Preparation:
         with app_file.transaction(db, write=True):
             pass  # one of its transactions may still be open
         was_capturing = not session.state.problem or session.state.wait is Wait.CHANGESET  # that delays only checkouts
+        # A file that is opened only while the application is closed (`is_alone`) is never watched.
         session.saw_migration = was_capturing and not session.access.is_alone
 
     def _sign_previous_file(self, tables: list[AppTable], local: dict[str, str], sign: Callable[[], None]) -> None:
-        """Sign the writes captured from the file that was at this path, before its base is discarded."""
+        """Sign the writes captured from the file that was at this path, before its base is discarded.
+
+        `local` says why each of the other tables does not sync.
+        """
         session = self._session
         if not session.tables:  # the node has just started, and signing needs bound tables
             matched = {each.name for each in session.bindings.values() if each.scan is not Scan.MATCH}
@@ -136,10 +147,14 @@ class Preparation:
         *,
         has_base: bool,
     ) -> None:
-        """Bind the tables. If triggers, id sequences or a position are missing, add them and raise FileChangedError."""
+        """Bind the tables. If triggers, id sequences or a position are missing, add them and raise FileChangedError.
+
+        `local` says why each of the other tables does not sync.
+        """
         session = self._session
         unwatched = [table.name for table in tables if not setup.is_watched(catalog, table)]
-        if unwatched and stamp is not None and session.state.was_ahead:  # the store cannot know what they had either
+        # Without triggers, deletes leave no note. If the file was ahead of the store, no base shows them either.
+        if unwatched and stamp is not None and session.state.was_ahead:
             session.update(partial(_note_gap, unwatched, stamp))
         if has_base:
             self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
@@ -155,7 +170,10 @@ class Preparation:
         raise FileChangedError  # describe the tables again, as installed
 
     def matching_problem(self, db: sqlite3.Connection) -> Wait | str:
-        """Return what the file's existing rows wait for before they are matched, as a code or else as text."""
+        """Return what the file's existing rows wait for before they are matched, as a code or else as text.
+
+        Raises FileChangedError if the file must be prepared again, as when its wait for a peer has just ended.
+        """
         session = self._session
         if not session.state.awaits_peer and session.state.existing in (Existing.COPY, Existing.CURRENT):
             return Wait.NONE  # the store has merged everything that this file has ever shown
@@ -198,9 +216,11 @@ class Preparation:
         whenever it changes.
         """
         session, state = self._session, self._session.state
+        # `existing_if_used` keeps the answer to go back to.
         is_presumed = state.existing is Existing.NEW and state.existing_if_used is not None
         if not is_presumed and state.existing not in (Existing.ASK, Existing.UNIDENTIFIED):
             return
+        # No table has synced yet, the file is unused, and the mesh has rows to replace its own.
         is_new = (
             all(session.bindings[table.no].scan is Scan.MATCH for table in session.tables)
             and fit.is_new(db, session.options.profile)
@@ -219,13 +239,13 @@ class Preparation:
             raise FileChangedError
 
     def _awaits_content(self, db: sqlite3.Connection, table: BoundTable) -> bool:
-        """Return whether a row of the file may match one that waits for content, and so would pass for a new one.
+        """Return whether a row of the file may match a stored row that lacks a large value, and so would pass for new.
 
-        The file may have that content itself, which then need not be downloaded.
+        If the file has that value itself, it is copied to the store, and need not be downloaded.
         """
         session = self._session
         waiting = {(table.no, key) for key in session.run(lambda workspace: waiting_rows.keys(workspace.tx, table.no))}
-        for row in waiting - self._in_file:
+        for row in waiting - self._in_file:  # `_in_file` has those that earlier calls found in the file
             key: Any = cbor.load_untrusted(row[1])  # validated when it was stored
             if values := app_file.read_row(db, table.app, [key.get(name) for name in table.app.key_names]):
                 session.run(partial(_supply_content, values))
@@ -243,7 +263,7 @@ class Preparation:
 
         # `original` is the mode to restore on release. It is empty while the application controls the mode.
         if session.options.profile.access is Access.WHEN_CLOSED and original:
-            if is_installed and original != "wal":
+            if is_installed and original != "wal":  # the node has switched the file to WAL, so switch it back
                 db.execute("PRAGMA journal_mode = DELETE").fetchall()
             session.update(partial(save, ""))
         elif session.options.profile.access is Access.LIVE and not original:
@@ -254,7 +274,7 @@ class Preparation:
     def _is_migrating(self, db: sqlite3.Connection, catalog: Catalog) -> bool:
         """Return whether the application has changed the schema or the version since the last round."""
         session = self._session
-        if self._prepared is None:
+        if self._prepared is None:  # there is no prepared schema to compare with
             return False
         prepared_catalog, prepared_options = self._prepared
         if prepared_options.check_versions != session.options.check_versions:
@@ -285,7 +305,12 @@ class Preparation:
         return self._missing_tables(workspace, present)
 
     def _handle_key_mismatch(self, workspace: Workspace, table: BoundTable) -> None:
-        """Handle a table whose key has a birth token on some devices and not on others, so that it does not sync."""
+        """Handle a table whose key has a birth token on some devices and not on others, so that it does not sync.
+
+        A token is an extra key column that tells apart rows which got one id on different devices. This switches to the
+        members' form of the key if it can, and otherwise reports what the user must do.
+        """
+        # `rowid` is set only if the profile states the key. A moving key is one that a rule renumbers.
         has_key_from_profile = table.app.rowid and not table.app.has_moving_key
         if not has_key_from_profile and not bindings.has_events(workspace.tx, table.no):
             # Nothing has been written under this file's form, so binding it again switches to the members'.
@@ -303,20 +328,23 @@ class Preparation:
 
     def _notice_new_inode(self, workspace: Workspace, state: FileState) -> None:
         """Scan a file that was moved into place. One that was rebuilt from a dump may have edits without notes."""
-        if state.inode not in (0, self._session.inode):
+        if state.inode not in (0, self._session.inode):  # 0 if none has been recorded
             for no in (no for no, binding in workspace.bindings.items() if not binding.scan):
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.COMPARE, only=no)
         state.inode = self._session.inode
 
     def _missing_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
-        """Return the definitions of the tables that the file should show and lacks."""
+        """Return the CREATE statements of the tables that the file should show and lacks.
+
+        `present` has the folded names in the file's schema. This also saves any change to the file's options.
+        """
         tx, file = workspace.tx, self._session.read_file(workspace.tx)
         options, copies = file.options, []
         if options.primary:  # it also shows the tables of `meshnode table add`
             options = table_set.include_added_tables(workspace, options, present)
         if options.was_empty:  # it gets the tables of the members' files, unless their migrations must create them
             statements = empty_file.missing_tables(workspace, options.schema, present)
-            is_still_empty = set(options.tables) <= set(options.created)
+            is_still_empty = set(options.tables) <= set(options.created)  # it has only tables that the node created
             self._needs_application = statements is None and is_still_empty
             if statements is not None:
                 copies = statements
@@ -342,15 +370,17 @@ class Preparation:
         )
         # The file has synced before. Keep the answer about its rows only if it was still waiting to be matched.
         if known.file_id and (not matching or state.existing is Existing.UNIDENTIFIED):
-            state.pristine = not setup.has_traces(catalog)
+            state.pristine = not setup.has_traces(catalog)  # it has never been adopted
             state.existing = Existing.COPY if self._is_copy(known, catalog, stamp, tables) else Existing.UNIDENTIFIED
             is_from_other_device = stamp is not None and stamp.position.file_id != known.file_id
             if is_from_other_device or is_ahead_of_store:  # it may have rows that the store has yet to receive
                 state.awaits_peer = state.was_ahead = True
             state.modified_ms = state.released_ms = 0
             state.released_position = state.gap = None
+            # Matching must ignore the notes that were captured under the old base.
             state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
+        # A released file has no triggers, so it may have deletes that left no trace.
         if stamp is None and state.gap is None and self._has_unrecorded_release(workspace, state):
             state.gap = CaptureGap([table.name for table in tables], state.modified_ms, workspace.now_ms)
         state.position, state.note = session.next_position(workspace, known), None
@@ -360,12 +390,16 @@ class Preparation:
 
     def _has_unrecorded_release(self, workspace: Workspace, state: FileState) -> bool:
         """Return whether the file may have been released from this mesh, at a time that the store does not know."""
-        was_set_back = meta.read(workspace.tx, RESUMED) is not None
+        was_set_back = meta.read(workspace.tx, RESUMED) is not None  # for example, restored from a backup
         may_be_ours = was_set_back or state.existing in (Existing.UNIDENTIFIED, Existing.EDITED)
+        # `meshnode release` marks a file by giving it a very high schema version.
         return may_be_ours and setup.has_any_mark(self._session.schema_version)
 
     def _is_copy(self, known: Position, catalog: Catalog, stamp: Stamp | None, tables: list[AppTable]) -> bool:
-        """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note."""
+        """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note.
+
+        `known` is the position that the store has for the file.
+        """
         if stamp is not None:
             position = stamp.position
             if (position.file_id, position.count) == (known.file_id, known.count) and position != known:
@@ -375,7 +409,11 @@ class Preparation:
         return setup.has_traces(catalog) and all(setup.is_watched(catalog, table) for table in tables)
 
     def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str], traces: Traces) -> None:
-        """Bind the tables that sync, and report or unbind those that have stopped. `local` has the reasons."""
+        """Bind the tables that sync, and report or unbind those that have stopped. `local` has the reasons.
+
+        `unwatched` has the tables whose triggers may have missed writes, and `traces` the columns that ALTER TABLE has
+        renamed.
+        """
         session = self._session
 
         def job(workspace: Workspace, state: FileState) -> list[BoundTable]:
@@ -413,7 +451,10 @@ class Preparation:
         return found
 
     def _has_wrong_sequence(self, db: sqlite3.Connection, numbered: list[AppTable]) -> bool:
-        """Return whether a new or rebuilt table would take another device's ids, or one with dense ids would jump."""
+        """Return whether a new or rebuilt table would take another device's ids, or one with dense ids would jump.
+
+        `numbered` has the tables whose ids come from blocks.
+        """
         session = self._session
         if self._dense_tables_with_blocks(db):
             return True
@@ -425,11 +466,15 @@ class Preparation:
         )
 
     def _install(self, db: sqlite3.Connection, catalog: Catalog, numbered: list[AppTable], stamp: Stamp | None) -> None:
-        """Add the triggers and set the id sequences. With `stamp`, also give the file a position."""
+        """Add the triggers and set the id sequences. With `stamp`, also give the file a position.
+
+        `numbered` has the tables whose ids come from blocks. This also drops the tables of a store that has moved out
+        of the file, and sets `warnings`.
+        """
         session = self._session
         tables = [table.app for table in session.tables]
         largest = session.run(session.largest_ids)
-        if not session.access.is_alone:
+        if not session.access.is_alone:  # the application may use the file at the same time
             setup.use_wal(db)
         with app_file.transaction(db, write=True):
             if app_file.read_catalog(db) != catalog:  # migrated meanwhile; the next round starts again
@@ -457,8 +502,13 @@ def _note_gap(unwatched: list[str], stamp: Stamp, workspace: Workspace, state: F
 
 
 def _token_problem(workspace: Workspace, table: BoundTable) -> str:
-    """Return what to do if only some members' files have the form of a table's key that a profile needs."""
+    """Return what to do if only some members' files have the form of a table's key that a profile needs.
+
+    The result is empty if no active member has to change.
+    """
     start, advice = f"table {table.app.name!r} does not sync with", "release the file and adopt it again"
+    # A profile changes a key by adding a token column for renumbering, or by naming other columns (`rowid` is then
+    # set).
     key_is_from_profile = table.token is not None or (table.app.rowid and not table.app.has_moving_key)
     if not key_is_from_profile:
         return f"{start} the members that use a profile: {advice}"
@@ -485,7 +535,7 @@ def _unshared(tables: list[BoundTable], workspace: Workspace) -> list[str]:
 
 
 def _supply_content(row: Values, workspace: Workspace) -> None:
-    """Store those of a row's values that are missing blobs."""
+    """Copy those of a file row's values into the store that it knows as blobs, so that they need no download."""
     for value in row.values():
         if isinstance(value, str | bytes) and content.find(workspace.tx, LargeValue.of(value).blob) is not None:
             large_values.store(workspace.tx, value)

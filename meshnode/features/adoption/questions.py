@@ -20,13 +20,13 @@ class QuestionError(UsageError):
 
 
 def about_existing_rows(evidence: str, existing: Existing) -> QuestionError:
-    """Ask what a file's rows are to the mesh's."""
+    """Ask how a file's rows relate to the mesh's. `evidence` says why that is in doubt."""
     answers = [
         "`--existing replace` if the file is new and should get the mesh's rows",
         "`--existing copy` if it is an older copy of the same data",
         "`--existing merge` if it was used separately",
     ]
-    if existing is Existing.UNIDENTIFIED:
+    if existing is Existing.UNIDENTIFIED:  # the path has synced before, but this file is not recognized
         evidence = f"this may not be the file that synced before, and {evidence}"
         answers.insert(0, "`--existing edited` if it is that file with later changes")
     text = f"{evidence}: run `meshnode adopt` again with {', '.join(answers[:-1])}, or {answers[-1]}"

@@ -63,10 +63,11 @@ class FileReader:
     def capture(self, newest: tuple[int, float] | None) -> bool:
         """Capture the notes up to the `newest`, and run the scans. Return whether there were any.
 
-        Raises QuestionError.
+        `newest` is the number and time of the file's last note, or None if it has none. Raises QuestionError.
         """
         session, db = self._session, self._db
         scans = session.scans
+        # `recount` has the tables that must still be checked for rows that REPLACE removed.
         if newest == session.state.note and not scans and not session.state.recount and session.is_announced:
             return False
         # A migration is possible only if the schema has yet to be published to the members, or a scan is due.
@@ -82,11 +83,11 @@ class FileReader:
         written_ms = app_file.first_note_ms(db, session.state.captured_to)
 
         def finish(workspace: Workspace, state: FileState) -> None:
-            if written_ms is not None:
+            if written_ms is not None:  # these writes must not pass for part of an earlier migration
                 announce.end_migration(workspace, written_ms)
             if migration is not None:
                 migration.finish(workspace, state)
-                state.missing = Missing.ASK
+                state.missing = Missing.ASK  # the user's answer about missing rows applies only once
                 bindings.finish_scans(workspace.tx, session.file_no, scans)
             state.note, state.recount = newest, recount
             if Scan.MATCH in scans.values():  # the answers about the existing rows have been used
@@ -123,6 +124,7 @@ class FileReader:
         self.changed = [each for each in session.tables if each.app.number in noted or each.no in scans]
         for table in self.changed:
             self._report_repeated_key(table, None if table.no in scans else after)
+        # A count that an earlier round put off may be due in a table that has not changed since.
         for table in session.tables if session.state.recount else self.changed:
             if table.no in matched and session.state.existing is Existing.NEW:
                 self._read_with(Replacer(table), table, app_file.all_rows(db, table.app))
@@ -157,6 +159,10 @@ class FileReader:
             self._put_back_missing(table)
 
     def _report_repeated_key(self, table: BoundTable, after: int | None) -> None:
+        """Record a notice if several rows have one key, which can happen if the profile states a key without an index.
+
+        With `after`, only the keys in the notes after that number are checked.
+        """
         if key := repeated_keys.find(self._db, table.app, after):
             sample = repeated_keys.text(table.app, key)
             self._session.run(lambda workspace: workspace.notice(repeated_keys.REPEATED_KEY, table, sample))
@@ -172,6 +178,7 @@ class FileReader:
         session = self._session
         for table in session.tables:
             if scans.get(table.no) is Scan.REBUILT and session.state.missing is Missing.ASK:
+                # A row with a note was deleted by the application, and not lost in the rebuild.
                 noted = {row.key for row in app_file.noted_rows(self._db, table.app, session.state.captured_to)}
                 missing = 0
                 keys = (encoded for encoded, key in self._missing(table) if key not in noted)
@@ -183,7 +190,10 @@ class FileReader:
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
     def _capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
-        """Capture rows, and then the deletion of those that REPLACE has removed to make room for them."""
+        """Capture rows, and then the deletion of those that REPLACE has removed to make room for them.
+
+        `moved` has the keys that a row has left or taken in an UPDATE.
+        """
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             rows = [path_spellings.as_in_base(workspace, table, row) for row in rows]
@@ -207,11 +217,12 @@ class FileReader:
         """Return whether REPLACE may have deleted a row unnoticed, so that the table's rows must be counted.
 
         It fires no trigger for the row that it removes. Capture normally finds that row by the unique value which the
-        new one took, but cannot if the new one has changed again.
+        new one took, but cannot if the new one has changed again. `noted` has the tables with notes after `after`.
         """
-        if table.no in self._session.state.recount:
+        if table.no in self._session.state.recount:  # an earlier count was put off
             return True
-        if table.app.rowid and table.app.number in noted:  # the base does not know which row had a rowid
+        # If the profile states the key, rows can also clash on their rowid, which the base does not record.
+        if table.app.rowid and table.app.number in noted:
             return True
         replaceable = bool(table.app.indexes) and table.app.number in noted
         return replaceable and app_file.has_repeated_notes(self._db, table.app, after)
@@ -222,6 +233,7 @@ class FileReader:
         if session.now_ms < session.next_count_ms.get(table.no, 0):
             return False
         rows = app_file.count_rows(self._db, table.app)
+        # Counting reads the whole table, so the larger it is, the longer the pause.
         session.next_count_ms[table.no] = session.now_ms + (rows // COUNTED_PER_MS if rows > PAGE_ROWS else 0)
         if rows < session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no)):
             self._delete_missing(table)
@@ -252,14 +264,17 @@ class FileReader:
         session.run(lambda workspace: workspace.context.record_notice(workspace.tx, REPLACED, None, sample))
 
     def _match(self, table: BoundTable, root_id: Any) -> None:
-        """Match a table that has no base with the store's rows. Raises QuestionError."""
+        """Match a table that has no base with the store's rows. Raises QuestionError.
+
+        `root_id` is the id of a root row that both sides have and that must not be renumbered, or None.
+        """
         session, db = self._session, self._db
         stamp = app_file.read_stamp(db)
         largest = 0
         if table.has_blocks and app_file.has_rows(db, table.app):
             in_store = session.run(lambda workspace: table.largest_id(workspace.tx))
             largest = max(id_blocks.largest_id(db, table.app), in_store)
-        # The application is numbering from the current block meanwhile.
+        # Rows that need another id get it from this device's next id block, as the application still uses this one.
         new_ids = filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
@@ -292,6 +307,7 @@ class FileReader:
             self._session.run(reader.finish)
 
     def _pages(self, rows: Iterable[FileRow]) -> Iterator[list[FileRow]]:
+        """Split rows into pages of limited count and size, and report progress after each full page."""
         page: list[FileRow] = []
         size = 0
         for row in rows:

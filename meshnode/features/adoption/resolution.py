@@ -46,13 +46,14 @@ def changes_for(workspace: Workspace, conflict: FileConflict, *, prefer_first: b
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
+        # Without a column, the value is a whole row, or None for a delete.
         cells = value if detail.column is None else {detail.column: value}
         return write_version(workspace, row, cells, detail.deleted_row)
     if detail.kind == file_conflicts.CYCLE:  # keeping one move means undoing the other
         return cycles.undo_move(workspace, conflict, first=not prefer_first)
     if base is None:  # the hidden row has been deleted since
         return []
-    if detail.kind == Hidden.DUPLICATE:
+    if detail.kind == Hidden.DUPLICATE:  # a rule has merged two rows: choose whose values to keep
         merged = merged_rows.find(workspace, row, base)
         return merged.choose(hidden=prefer_first) if merged else []
     if prefer_first or detail.kind == Hidden.SAME_ID:  # rows that only share an id are both kept, whatever the choice
@@ -96,7 +97,10 @@ def close(tx: Tx, conflict: FileConflict, *, wants_row: bool) -> None:
 
 
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:
-    """Add a conflict where a chosen row has one value under a column's former name, and another under its new one."""
+    """Add a conflict where a chosen row has one value under a column's former name, and another under its new one.
+
+    `cells` is the version of the row that the user chose, and `chosen` is its rank.
+    """
     columns = workspace.tables[row[0]].app.columns
     for name, former in workspace.former_names(workspace.tables[row[0]]).items():
         if former not in columns and {name, former} <= cells.keys() and not same_value(cells[name], cells[former]):
@@ -126,7 +130,7 @@ def share_choice(workspace: Workspace, conflict: FileConflict, *, prefer_first: 
 
 
 def renumbered(workspace: Workspace, row: RowId) -> Values:
-    """Return the cell that a `renumber` rule gives a hidden row if it is preferred, or none."""
+    """Return the column and new number that a profile's `renumber` rule would give a hidden row, or else `{}`."""
     base = base_rows.get(workspace.tx, row)
     return {} if base is None else renumbering.next_free_number(workspace, workspace.tables[row[0]], base)
 
@@ -135,6 +139,7 @@ def fails_checks(workspace: Workspace, row: RowId) -> bool:
     """Return whether a constraint refuses the store's version of an invalid row. Otherwise a trigger has."""
     table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
     stored = store_rows.load(workspace.tx, table, row[1])
+    # `kept` has the values that only the file has, such as defaults.
     return stored is not None and bool(table.checks.problem({**stored.values, **(base.kept if base else {})}))
 
 
@@ -154,7 +159,7 @@ def write_version(
 ) -> list[LocalChange]:
     """Return the changes that give a row these cells, bringing all of it back if it is deleted, or that delete it.
 
-    `deleted_row` is the row as the file last had it.
+    `cells` is None for a delete. `deleted_row` is the row as the file last had it.
     """
     table = workspace.tables[row[0]]
     stored = store_rows.load(workspace.tx, table, row[1])
@@ -167,7 +172,7 @@ def write_version(
     # The chosen version may predate a migration: follow renamed columns, and leave out dropped ones.
     carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
     cells = {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
-    if not stored.whole:
+    if not stored.whole:  # deleted, though a concurrent edit may have left some cells
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
         return repairs.restore_row(workspace, table, row[1], base, cells)
@@ -188,10 +193,12 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: FileConflict) -> li
     rival = store_rows.load(workspace.tx, table, conflict.detail.rival or b"")
     if rival is None:
         return []
+    # `claimed` has the columns that a unique index reads.
     cells = {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
     if cells:
         return [table.change(rival.values, cells)]
-    return create_row(workspace, table, rival, rival.values, moves.cells_of(table, rival.values))  # their keys clash
+    # Only their keys clash. A key cannot be written by itself, so the rival is inserted again.
+    return create_row(workspace, table, rival, rival.values, moves.cells_of(table, rival.values))
 
 
 def _make_valid(
@@ -211,11 +218,15 @@ def _make_valid(
 
 
 def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[LocalChange]:
-    """Return the changes that give an orphan its ancestors back, or lead it to their new keys."""
+    """Return the changes that give an orphan its ancestors back, or lead it to their new keys.
+
+    An orphan is a row that is hidden for lack of a parent. Raises UsageError if an ancestor is unknown, or is hidden
+    for another reason.
+    """
     changes: list[LocalChange] = []
     seen = set[RowId]()
     todo = [(row, base)]
-    followed = dict[RowId, Values]()
+    followed = dict[RowId, Values]()  # the new foreign key values of rows whose parent has changed its key
     while todo:
         row, base = todo.pop()
         table = workspace.tables[row[0]]
@@ -250,6 +261,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
 
 
 def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:
+    """Return the changes that give a row an unused id. Raises UsageError if none is left."""
     new_id = next(id_clashes.unused_ids(workspace, table), None)
     if new_id is None:
         raise UsageError(f"table {table.app.name!r} has no ids left: change the id of the visible row")
@@ -257,4 +269,5 @@ def _renumber(workspace: Workspace, table: BoundTable, row: RowId) -> list[Local
 
 
 def _move(workspace: Workspace, wanted: dict[RowId, Values]) -> list[LocalChange]:
+    """Return the changes that give rows the `wanted` values, and make the rows that refer to them follow."""
     return [change for changes in moves.move(workspace, wanted).values() for change in changes]

@@ -27,10 +27,13 @@ class RootChanges:
         self._followed: object = None  # the options and schema version with which nothing was left to do
 
     def follow(self, db: sqlite3.Connection) -> None:
-        """Rewrite the file's paths if their roots have changed, and raise FileChangedError to restart the round."""
+        """Rewrite the file's paths if their roots have changed, and raise FileChangedError to restart the round.
+
+        If the rewritten paths would clash, set `problem` instead.
+        """
         session, options = self._session, self._session.options
         is_scan_due = bool(session.scans)
-        if self._followed == (options, session.schema_version) and not is_scan_due:
+        if self._followed == (options, session.schema_version) and not is_scan_due:  # checked already
             return
         with session.verified(db):
             names = [name for name in schema.application_tables(db) if isinstance(name, str)]
@@ -43,6 +46,7 @@ class RootChanges:
             with session.verified(db, write=True):
                 if app_file.last_note(db) != session.state.note and not is_scan_due:
                     return  # capture the new writes under the old roots first; a scan would read them anyway
+                # Writing with a wrong collation would corrupt an index.
                 index_order.check(db, options.profile.collations)
                 roots.move(db, wanted, [table.app for table in session.tables])
         except roots.PathsClashError as error:

@@ -72,12 +72,17 @@ class RootRows:
         """Return the id of two twins that a merge should take for one row, or None. Raises QuestionError."""
         if ours == theirs or table.key_of(ours) != table.key_of(theirs) or self._parents(table):
             return None  # equal rows match anyway, and a row with a parent is no root
-        if self._has_children(table) and not _tree_columns(table):  # they may be two sessions, each with its own rows
+        # Outside a tree, twins with children may be two real things, such as two sessions, so the user must say.
+        if self._has_children(table) and not _tree_columns(table):
             raise questions.about_second_root(table.name)
         return ours[table.key_names[0]]
 
     def _ask_if_separate(self, table: AppTable, keys: Sequence[Any], *, is_single: bool, are_seeds: bool) -> None:
-        """Raise QuestionError if top rows whose keys the mesh lacks look like the initial rows of another database."""
+        """Raise QuestionError if top rows whose keys the mesh lacks look like the initial rows of another database.
+
+        `is_single` says that each side has one top row. `are_seeds` says that the file's top rows have generated keys,
+        and twins in the mesh.
+        """
         if is_single and (is_time_or_random(keys[0]) or self._has_children(table)):
             found = f"each have one root row in table {table.name!r}"
         elif are_seeds and not self._parents(table):
@@ -88,11 +93,12 @@ class RootRows:
         raise questions.about_existing_rows(evidence, self._session.state.existing)
 
     def _top_rows(self, table: BoundTable) -> tuple[list[Values], list[Values]]:
-        """Return the top rows of the file and of the store. A side that has too many gives none."""
+        """Return the top rows of the file and of the store. A side with too many, or a composite key, has none."""
         app = table.app
         if len(app.key) > 1:
             return [], []
         key, values = quote(app.key_names[0]), ", ".join(map(_shortened, app.names))
+        # Applications mark a root with null, a placeholder, or its own id.
         has_no_parent = (f"({name} IS NULL OR {name} IN (0, -1, '', {key}))" for name in map(quote, _tree_columns(app)))
         where = " AND ".join(has_no_parent) or "1"
 
@@ -109,7 +115,7 @@ class RootRows:
         column = table.key_names[0]
 
         def is_known(workspace: Workspace, key: Any) -> bool:
-            if table.token is not None:
+            if table.token is not None:  # the stored key has an extra column, so search by the id alone
                 return bool(token_keys.rows_with_id(workspace.tx, table.no, column, key))
             return row_states.get(workspace.tx, table.no, table.encode_key({column: key})) is not None
 
@@ -121,6 +127,7 @@ class RootRows:
         return {*(each.parent for each in table.references), *likely} - {table.name, ""}
 
     def _has_children(self, table: AppTable) -> bool:
+        """Return whether any table refers to this one, or is likely to."""
         declared = (each.parent for child in self._session.tables for each in child.app.references)
         return table.name in {*declared, *(each.likely for each in self._suspects.plausible)}
 
@@ -129,6 +136,7 @@ def _tree_columns(table: AppTable) -> list[str]:
     """Return the columns by which a row refers to its parent in the same table."""
     declared = [each.columns[0] for each in table.references if each.parent == table.name and each.target.is_key]
     naming = TableName(table.name)
+    # Without a foreign key, go by the columns' names.
     return declared or [name for name in table.columns if ColumnName(name).match(naming, is_own=True) is Match.WHOLE]
 
 

@@ -92,6 +92,7 @@ class AdoptionService:
         roots: Mapping[str, str] | None = None,
         dry_run: bool = False,
     ) -> AdoptedView:
+        """Check the arguments, which `Operations.adopt_file` describes, and adopt the file."""
         self._runtime.check_open()
         if existing is not None and existing not in _ANSWERS:
             raise UsageError(f"`existing` must be replace, copy, merge or edited, not {quoted(existing)}")
@@ -124,7 +125,7 @@ class AdoptionService:
         await asyncio.to_thread(lifecycle.check_adoptable, path)
         async with self._changing:
             try:
-                with toml_format.naming_lines(text, str(profile)):
+                with toml_format.naming_lines(text, str(profile)):  # adds the line number to an error in the profile
                     return await self._adopt(path, request, dry_run=dry_run)
             finally:
                 self._adopting.pop(path, None)
@@ -162,6 +163,7 @@ class AdoptionService:
             return ReleasedView(database=str(path), tables=tables)
 
     async def adopted_files(self) -> list[AdoptedFileView]:
+        """Describe the adopted files, with the progress of any adoption that is still running."""
         views = await self._runtime.storage.read(lambda tx: status.file_views(tx, self._runtime.home.path))
         by_path = {Path(view.database): view for view in views}
         for path, host in self._adopting.items():
@@ -180,6 +182,7 @@ class AdoptionService:
 
     async def primary_file(self) -> DatabaseFile | None:
         """Return the adopted file that stands for the node's database, or None."""
+        # Without a follower no file is adopted, which saves the read.
         file = await self._runtime.storage.read(adopted_files.primary) if self._followers else None
         return None if file is None else adopted_database(self._runtime.home, file)
 
@@ -212,7 +215,10 @@ class AdoptionService:
         return reasons
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
-        """Do as much of `flush` as a write to these tables needs. That is nothing if no file can have one of them."""
+        """Sync the files with the store around a write to these tables, each given as its schema and name.
+
+        This does nothing if no file can have one of them.
+        """
         context = self._runtime.storage.engine.context if self._followers else None
         if context is None or all(_is_only_in_store(context, *each) for each in tables):
             return
@@ -252,9 +258,10 @@ class AdoptionService:
         return False
 
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T], *, writes: bool = True) -> T:
-        """Run a job on the base of the file that shows a table, between two rounds, and check out its writes.
+        """Run a job for the file that shows a table, between two rounds, and then write its changes to the file.
 
-        A job that only reads needs no new round, unless the file has had none.
+        A job that only reads needs no new round, unless the file has had none. Raises BusyError if the file cannot be
+        read or lacks the table now, and NotFoundError if no file syncs the table.
         """
         for follower in list(self._followers.values()):
             step = follower.last_step
@@ -276,6 +283,7 @@ class AdoptionService:
     async def _adopt(self, path: Path, request: Request, *, dry_run: bool) -> AdoptedView:
         """Describe the adoption, and unless it is a dry run, back up the file, record it and sync it once."""
         host = self._adopting[path] = self._host()
+        # `in_store` means that the file is the node's own database, which the store must leave first.
         known, in_store = await self._find(path), self._is_store(path)
         if in_store:
             await self._runtime.storage.read(store_move.check_movable)
@@ -323,23 +331,23 @@ class AdoptionService:
     async def _record(self, path: Path, request: Request) -> Follower:
         """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""
         known, linked, host = await self._find(path), self._runtime.peers.linked, self._host()
-        wanted = request.table_class
+        table_class = request.table_class
         if known is not None:
             await self._stop_following(known.no)
         try:
-            known = await self._find(path)
+            known = await self._find(path)  # a last round may have changed it
             proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=False))
 
             def job(context: Context, tx: Tx) -> AdoptedFile:
                 for name in proposal.destinations:
-                    if wanted is not None:
-                        set_class(context, tx, context.tables.entry(tx, *name), wanted, linked=linked)
+                    if table_class is not None:
+                        set_class(context, tx, context.tables.entry(tx, *name), table_class, linked=linked)
                 return adopted_files.save(tx, known.path if known else str(path), proposal.options, proposal.state)
 
             file = await self._runtime.storage.transact(job)
         finally:
             await self._refresh()
-        if wanted is not None:
+        if table_class is not None:
             await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
         return self._follower(file)
 
@@ -366,6 +374,7 @@ class AdoptionService:
                 self._tasks[file.no] = asyncio.create_task(follower.follow(), name="meshnode-adopted")
 
     def _follower(self, file: AdoptedFile) -> Follower:
+        """Return a file's follower, creating it on first use."""
         if file.no not in self._followers:
             self._followers[file.no] = Follower(
                 self._runtime, file.no, self._runtime.home.path / file.path, self._host()
@@ -373,6 +382,7 @@ class AdoptionService:
         return self._followers[file.no]
 
     async def _stop_following(self, file_no: int) -> None:
+        """Cancel a file's background task, if the node runs any, and close its follower."""
         follower = self._followers.pop(file_no, None)
         if self._tasks is not None:
             await cancel_and_wait(self._tasks.pop(file_no, None))
@@ -387,6 +397,7 @@ class AdoptionService:
         return await self._runtime.storage.read(lambda tx: adopted_files.find(tx, home, path, released=True))
 
     async def _only_file(self) -> Path:
+        """Return the path of the one adopted file. Raises UsageError if there are none or several."""
         files = await self._runtime.storage.read(adopted_files.read_all)
         if len(files) != 1:
             found = "several databases are" if files else "no database is"

@@ -160,7 +160,10 @@ class Session:
         raise NotFoundError(f"{self.path} is no longer adopted")
 
     def record_problem(self, problem: str, wait: Wait, asked: QuestionError | None) -> None:
-        """Store why the file is not current, for `status` and `wait`."""
+        """Store why the file is not current, for `status` and `wait`.
+
+        `wait` is the problem as a code, if it ends without the user. `asked` is the question that pauses the file.
+        """
 
         def job(_workspace: Workspace, state: FileState) -> None:
             state.problem, state.wait, state.question = problem, wait, asked.question if asked else Question.NONE
@@ -181,6 +184,7 @@ class Session:
         stamp, note = app_file.read_stamp(db), self.state.note
         if stamp is None or stamp.position != self.state.position:
             return False
+        # Compare the note's time as well as its number, which a restored file may have used again.
         return note is None or app_file.last_note(db, note[0]) == note
 
     @contextmanager
@@ -203,12 +207,12 @@ class Session:
         return Position(after.file_id or random(_RANDOM_BYTES), after.count + 1, random(_RANDOM_BYTES))
 
     def resolve_plan(self, *, committed: bool) -> None:
-        """Confirm or undo the planned checkout."""
+        """Confirm the checkout that the store has recorded if the file has `committed` it, and otherwise undo it."""
 
         def job(workspace: Workspace, state: FileState) -> None:
             if committed and state.planned is not None:
                 checkout.confirm(workspace.tx, self.file_no)
-                state.position, state.note = state.planned, None
+                state.position, state.note = state.planned, None  # a checkout clears the file's notes
             else:
                 checkout.undo(workspace.tx, self.file_no)
             state.planned = None

@@ -44,8 +44,10 @@ def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
     gaps = []
     for file in adopted_files.read_all(tx):
         path, options = home / file.path, file.options
-        with suppress(MeshError), access.open_adopted(path, file) as db, app_file.transaction(db):  # reported elsewhere
+        # A file that cannot be opened is reported elsewhere.
+        with suppress(MeshError), access.open_adopted(path, file) as db, app_file.transaction(db):
             synced = set(options.tables).difference(file.state.local)
+            # The tables that stay local although the user did not ask for that.
             unasked = [name for name in file.state.local if not options.profile.is_local(name)]
             local = [name for name in unasked if not ledgers.is_tool_table(name, options)]
             usable = [each.name for each in schema.describe(db, local, options.profile)[0] if each.has_nullable_key]
@@ -101,13 +103,14 @@ def is_captured(path: Path, file: AdoptedFile) -> bool:
 def position_problem(db: sqlite3.Connection, file: AdoptedFile) -> str:
     """Return why the file's position or notes are not where the store left them, or an empty string."""
     stamp = app_file.read_stamp(db)
+    # `planned` is a write to the file that the store has recorded and not yet confirmed.
     if stamp is None or stamp.position != file.state.position or file.state.planned:
         return "the file is new, restored or replaced, and is not compared with the mesh yet: run the node"
     return "" if app_file.last_note(db) == file.state.note else UNSIGNED
 
 
 def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
-    """Return why a table of the file must be scanned before its base can be trusted, or an empty string."""
+    """Return why the store's record of the file's tables or version is out of date, or an empty string."""
     from meshnode.features.adoption.sync.bindings import read_bindings  # loads the engine
 
     bindings = {binding.name: binding for binding in read_bindings(tx, file.no).values()}
@@ -119,6 +122,7 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
         if binding is None or binding.scan or (binding.key, binding.columns) != ([*table.key_names], [*table.columns]):
             return f"table {table.name!r} is new or has changed, and is not scanned yet: run the node"
     known = {*file.options.tables, *file.state.local}
+    # In a file that was adopted whole, new tables sync too.
     if file.options.whole and any(
         isinstance(each, str) and each not in known for each in schema.application_tables(db)
     ):
@@ -128,6 +132,8 @@ def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
 
 
 def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
+    """Describe a file from the store alone, without opening it. Counts stop at `MAX_COUNTED`."""
+
     def count(rows: str) -> int:
         return int(tx.execute(f"SELECT count(*) FROM ({rows} LIMIT {MAX_COUNTED})", (file.no,)).fetchone()[0])  # noqa: S608
 
@@ -137,6 +143,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         schema=file.options.schema,
         tables=[name for name in file.options.tables if name not in file.state.local],
         local=file.state.local,
+        # WAITING rows cannot be signed until the file is migrated.
         unsigned=count(f"SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue <> {Queue.WAITING}"),  # noqa: S608
         pending=count(f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {OF_FILE}"),  # noqa: S608
         problem=file.state.problem,

@@ -87,7 +87,7 @@ def _build_store(old: Path, new: Path, setting: str) -> None:
                 kept_local += [(table.no, key) for key in _copy_signed_rows(source_tx, tx, table, entry.horizon)]
                 tables.append(table)
         _record_file(source_tx, tx, setting, tables)
-    if kept_local:
+    if kept_local:  # these rows have values that were too large to sync up to format 7
         _capture_again(old, kept_local)
 
 
@@ -101,7 +101,10 @@ def _capture_again(old: Path, rows: Sequence[tuple[int, _Key]]) -> None:
 
 
 def _is_free(path: Path, old: Path, setting: str) -> bool:
-    """Return whether a name is unused, or holds only what an interrupted move left there."""
+    """Return whether the new store can go to `path`: it is unused, or has only what an interrupted move left there.
+
+    `old` is the file that the store is leaving, and `setting` is that file's path as the config has it.
+    """
     if not path.exists():
         return True
     if path.samefile(old):
@@ -211,12 +214,14 @@ def _unsigned_keys(source: Tx, table: ReplicatedTable) -> set[_Key]:
 
 
 def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:
-    """Record the old file as adopted. Its tables keep their plain keys, which the mesh already uses."""
+    """Record the old file as adopted. Its keys get no birth tokens, because the mesh already uses them as they are."""
     names = [table.text for table in tables if not ledgers.has_tool_name(table.text)]
     journal = meta.read(tx, OLD_JOURNAL) or "wal"
     flags = Profile().with_tables(names, ids=Ids.OWN)
     options = FileOptions(tables=names, flags=flags, journal_mode=journal, primary=True)
+    # `looked` is set while the old format's first scan of a table is unfinished.
     scanning = source.execute("SELECT 1 FROM meshnode_adopted WHERE looked NOT NULL").fetchone() is not None
+    # `CAPTURED_BEFORE` dates the unsigned writes of a store that came from a backup.
     modified_ms = meta.read(tx, CAPTURED_BEFORE) or wall_ms()
     adopted_files.save(
         tx, path, options, FileState(existing=Existing.CURRENT, awaits_peer=scanning, modified_ms=modified_ms)

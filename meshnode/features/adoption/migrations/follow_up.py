@@ -44,7 +44,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
         return False
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
-    pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows with a conflict in the file
+    pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows that are hidden, or shown in another version
     workspace.requeue(Queue.WAITING)
     _end_confirmed_sweeps(workspace)
     state.schema_digest, state.waiting = digest, []

@@ -35,18 +35,18 @@ def recognize(db: sqlite3.Connection) -> Profile | None:
 
 
 def is_name(choice: str | Path) -> bool:
-    """Return whether the user means a shipped profile or none, rather than a file."""
+    """Return whether a choice is the name of a shipped profile or the word "none", rather than a file's path."""
     return isinstance(choice, str) and choice.lower() in (NONE, *_shipped_texts())
 
 
 def load(choice: str | Path) -> tuple[Profile, str]:
     """Return the profile that the user has named, and its text. Raises NotFoundError or UsageError."""
     if is_name(choice):
-        text = _shipped_texts().get(str(choice).lower(), "")
+        text = _shipped_texts().get(str(choice).lower(), "")  # "none" is the empty profile
         return toml_format.parse(text), text
     path = path_of(choice, "profile")
     text = _read(path)
-    if not text.strip():  # as a draft that failed leaves it
+    if not text.strip():  # a failed draft leaves an empty file behind
         raise UsageError(f"the profile {path} is empty: to use none, pass `--profile {NONE}`")
     profile = toml_format.parse(text, str(path))
     return replace(profile, name=profile.name or path.stem), text
@@ -59,6 +59,7 @@ def _shipped_texts() -> dict[str, str]:
 
 
 def _read(path: Path) -> str:
+    """Return the text of a profile file, in UTF-8 or UTF-16. Raises NotFoundError or UsageError."""
     try:
         with open_file(path) as file:
             data = file.read(PROFILE_BYTES + 1)

@@ -24,7 +24,9 @@ def with_profile(options: FileOptions, chosen: ChosenProfile) -> FileOptions:
 
 def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]) -> str:
     """Return why the tables that sync already cannot follow a change of options, or an empty string."""
+    # A stand-in is the node's replacement for one of the application's own collations.
     stand_ins = {name.upper(): each for name, each in after.profile.collations.items()}
+    # A table with `Scan.MATCH` has not synced yet, so it can take any options.
     for binding in (each for each in bindings if each.scan is not Scan.MATCH and each.name in after.tables):
         for name, stand_in in binding.key_stand_ins:
             if stand_ins.get(name) is not stand_in:
@@ -45,10 +47,11 @@ def refusal(before: FileOptions, after: FileOptions, bindings: Iterable[Binding]
 
 
 def declare_merge_rules(workspace: Workspace, options: FileOptions, state: FileState) -> None:
-    """Declare the profile's merge rules, and withdraw those that only its predecessor had.
+    """Declare the profile's merge rules, and withdraw those that only the previous profile had.
 
     Their revision comes from the profile. Every device then declares the same, and a rule set later by hand wins.
     """
+    # The highest revision wins, so a profile that was only recognized gets the lowest.
     revision = options.chosen.at_ms if options.chosen.by_user else 1
     for no, table in workspace.tables.items():
         rules = {name: rule.value for name, rule in options.profile.table(table.app.name).merge.items()}

@@ -51,10 +51,11 @@ def draft_profile(path: Path) -> str:
     """Return a commented draft for a database, which is only read."""
     with app_file.open_file(path) as db, app_file.transaction(db):
         found = schema.application_tables(db)
+        # Leave out the tables of migration tools, and names that are not UTF-8.
         names = [name for name in found if isinstance(name, str) and not ledgers.has_tool_name(name)]
         tables, unfit = schema.describe(db, names, Profile())
         described = {table.name: table for table in tables}
-        suspects = Suspects(db, Profile()).plausible
+        suspects = Suspects(db, Profile()).plausible  # columns that may be undeclared references
         logs = _delete_logs(db)
         drafts = [_TableDraft(db, name, described.get(name), suspects, logs) for name in names]
         lines = [*_file_lines(db, path, drafts), *_folder_lines(db, path, tables), *_collation_lines(db, names)]
@@ -66,16 +67,19 @@ def draft_profile(path: Path) -> str:
 
 
 def _file_lines(db: sqlite3.Connection, path: Path, drafts: Sequence[_TableDraft]) -> Iterator[str]:
+    """Yield the draft's header, and the settings that apply to the whole file."""
     yield "# A draft: check each line against the application, and remove the # from the settings that are right."
     yield "# Then run `meshnode adopt FILE --profile THIS_FILE --dry-run`."
     if shipped := catalog.recognize(db):
         yield f"# The shipped profile {_text(shipped.name)} recognizes this file, so you may not need one of your own."
     yield f"name = {_text(path.stem)}"
+    # The widest tables are taken to be the application's main ones.
     main = [each.name for each in sorted(drafts, key=lambda each: -len(each.columns))]
     ((application_id,),) = db.execute("PRAGMA main.application_id").fetchall()
     signs = f"application_id = {application_id}, " if application_id else ""
     yield f"recognize = {{ {signs}tables = {_list(main[:_SIGNS])} }}"
     yield _commented_out('access = "when-closed"', "if the application locks the file, or keeps its rows in memory")
+    # Suggest the widest table, and those that have no parent and seem worth syncing.
     used = [each.name for each in drafts if each.name in main[:1] or not (each.references or each.local_evidence)]
     yield _commented_out(
         f"new_if_empty = {_list(used)}", "name every table that is empty in a new database, and no other"
@@ -87,16 +91,19 @@ def _delete_logs(db: sqlite3.Connection) -> set[str]:
     found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'")
     triggers = (sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str))
     steps = (step for each in triggers if sql_text.has_keyword(each.header, "DELETE") for step in each.steps)
+    # Each step is a trigger's statement, with the table that it writes. INTO marks an INSERT or REPLACE.
     return {table for table, sql in steps if table and sql_text.has_keyword(sql, "INTO")}
 
 
 def _folder_lines(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable]) -> Iterator[str]:
+    """Yield a `folders` setting if some columns name files that lie beside the database."""
     if examples := nearby_files.named_files(db, path, tables):
         folders = {PurePosixPath(each).parts[0] if "/" in each else "." for each in examples.values()}
         yield _line(f"folders = {_list(sorted(folders))}", f"files there are named in {', '.join(examples)}")
 
 
 def _collation_lines(db: sqlite3.Connection, tables: Sequence[str]) -> Iterator[str]:
+    """Suggest a replacement for each collation that an index uses and SQLite does not provide."""
     sql = "SELECT lower(coll) FROM pragma_index_list(?, 'main') AS i, pragma_index_xinfo(i.name, 'main')"
     used = {str(name) for table in tables for (name,) in db.execute(sql, (table,))}
     for name in sorted(used - {"binary", "nocase", "rtrim"}):
@@ -106,7 +113,11 @@ def _collation_lines(db: sqlite3.Connection, tables: Sequence[str]) -> Iterator[
 
 
 class _TableDraft:
-    """The guesses about one table. `table` is None if it cannot sync without a profile."""
+    """The guesses about one table. `table` is None if it cannot sync without a profile.
+
+    `_rows` is a sample of its rows, `_plain` has the columns that are neither key nor reference, and `_suspects` those
+    that may be undeclared references. `logs` names the tables in which triggers record deletes.
+    """
 
     def __init__(
         self, db: sqlite3.Connection, name: str, table: AppTable | None, suspects: Sequence[Suspect], logs: set[str]
@@ -134,6 +145,7 @@ class _TableDraft:
         return "its name suggests the state of one device" if _is_named(self.name, _DEVICE_STATE) else ""
 
     def lines(self) -> Iterator[str]:
+        """Yield the settings for the table's section of the draft."""
         if self.local_evidence:
             yield _commented_out("local = true", self.local_evidence)
         elif state := [name for name in self._plain if _is_named(name, _DEVICE_STATE)]:
@@ -176,11 +188,13 @@ class _TableDraft:
         guesses = dict.fromkeys((each for each in self._indexes() if each[-1] in self._plain), "it has an index")
         for name in self._plain:
             if _is_named(name, _IDENTIFYING):
+                # A name may be unique in the whole table, or only among the children of one parent.
                 scopes = ((name,), *((parent, name) for parent in self.references))
                 guesses[next(filter(self._is_distinct, scopes), (name,))] = "the name suggests an identity"
             elif self._is_serial(name):
                 guesses[(*self.references[:1], name)] = "the name suggests a serial number"
         for columns, clue in guesses.items():
+            # A guess adds nothing if some of its columns are unique already, and is doubtful if an index needs more.
             is_implied = any(set(each) <= set(columns) for each in (*declared, self._key))
             may_repeat = any(set(columns) < set(each) for each in declared)
             if not (is_implied or may_repeat) and len(self._rows) > 1 and self._is_distinct(columns):
@@ -191,6 +205,7 @@ class _TableDraft:
         return _commented_out(f'{{ columns = {_list(columns)}, on_clash = "{on_clash}" }},', evidence)
 
     def _is_serial(self, name: str) -> bool:
+        """Return whether a column is named like a serial number, and has only integers or nulls in the sample."""
         return _is_named(name, _SERIAL) and all(isinstance(row.get(name), int | None) for row in self._rows)
 
     def _column_lines(self, name: str) -> Iterator[str]:
@@ -217,12 +232,14 @@ class _TableDraft:
             yield _commented_out(f"defaults.{_key(name)} = 0", "the name suggests a mark that a new row lacks")
 
     def _indexes(self) -> Iterator[tuple[str, ...]]:
+        """Yield the columns of each of the table's indexes, except those on expressions or generated columns."""
         for (index,) in self._db.execute("SELECT name FROM pragma_index_list(?, 'main')", (self.name,)).fetchall():
             found = self._db.execute("SELECT name FROM pragma_index_info(?, 'main')", (str(index),))
             if (columns := tuple(name for (name,) in found)) and set(columns) <= set(self.columns):
                 yield columns
 
     def _is_distinct(self, columns: Sequence[str]) -> bool:
+        """Return whether these columns identify each sampled row: no value is null, and no combination repeats."""
         values = {tuple(row[name] for name in columns) for row in self._rows}
         return len(values) == len(self._rows) and not any(None in each for each in values)
 
@@ -270,4 +287,5 @@ def _text(text: str) -> str:
 
 
 def _escaped(text: str) -> str:
+    """Replace unprintable characters with TOML escapes."""
     return "".join(each if each.isprintable() else f"\\U{ord(each):08x}" for each in text)

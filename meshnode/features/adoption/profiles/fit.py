@@ -30,7 +30,10 @@ def missing_sign(db: sqlite3.Connection, signs: Recognition) -> str:
 
 
 def is_new(db: sqlite3.Connection, profile: Profile) -> bool:
-    """Return whether the tables in `new_if_empty` are empty. Without one of them, the user's rows may be elsewhere."""
+    """Return whether a database is unused: the profile's `new_if_empty` tables have only their initial rows.
+
+    The answer is False if one of those tables is missing, because the user's rows may then be in another.
+    """
     return bool(profile.new_if_empty) and all(
         app_file.has_table(db, name) and _has_only_stock_rows(db, name, profile) for name in profile.new_if_empty
     )
@@ -38,7 +41,8 @@ def is_new(db: sqlite3.Connection, profile: Profile) -> bool:
 
 def _has_only_stock_rows(db: sqlite3.Connection, table: str, profile: Profile) -> bool:
     """Return whether a table has no rows but those that the application puts in every new database."""
-    stock = profile.table(table).stock_rows
+    stock = profile.table(table).stock_rows  # by column, the values that those rows may have
+    # Without a description that fits this version of the table, it must be empty.
     if not stock or not stock.keys() <= set(_columns(db, table)):
         return not db.execute(f"SELECT 1 FROM main.{quote(table)} LIMIT 1").fetchall()  # noqa: S608
     cells = ", ".join(f"ifnull({quote(column)}, '')" for column in stock)  # TOML has no null
@@ -64,12 +68,15 @@ def check_names(db: sqlite3.Connection, profile: Profile) -> list[str]:
         f"the profile names table {quoted(name)}, which the database lacks"
         + "".join(f": did you mean {quoted(near)}?" for near in get_close_matches(name, columns, n=1))
         for name in absent
-        if columns and ANY not in name
+        if columns and ANY not in name  # an empty database lacks every table, and a pattern need not match any
     ]
 
 
 def _misspellings(profile: Profile, columns: Mapping[str, list[str]]) -> Iterator[ProfileError]:
-    """Yield an error for each name that the database lacks. A section for an absent table is allowed."""
+    """Yield an error for each name that the database lacks. A section for an absent table is allowed.
+
+    `columns` has the database's column names, by table.
+    """
     for pattern, section in profile.tables.items():
         path = ("tables", pattern)
         known = [column for name in columns if match(pattern, name) is not None for column in columns[name]]
@@ -113,6 +120,7 @@ def _impossibilities(section: TableProfile, table: AppTable, tables: Mapping[str
             text = f"table {quoted(parent)} has integer ids, so a value would not say which of several tables it means"
             yield ProfileError((*path, "references", column), text)
     for at, unique in enumerate(section.unique):
+        # `renumbers` has only those of the profile's rules that the table can follow.
         counters = {(each.counter,) for each in table.renumbers}
         if unique.on_clash is OnClash.RENUMBER and unique.columns[-1:] not in counters:
             text = (

@@ -26,7 +26,11 @@ _OLD_MEMBER: Final = (
 def select(
     host: Host, db: sqlite3.Connection, options: FileOptions, wanted: Profile | None, *, is_new: bool
 ) -> tuple[ChosenProfile, list[str]]:
-    """Return the file's profile, and warnings about it. Raises ProfileError if the user's does not fit."""
+    """Return the file's profile, and warnings about it. Raises ProfileError if the user's does not fit.
+
+    `wanted` is the profile that the user has named, if any, and is empty for "none". `is_new` says that the file is not
+    adopted yet.
+    """
     shipped, warnings = catalog.recognize(db), []
     tables = [name for name in schema.application_tables(db) if isinstance(name, str)]
     if wanted is not None:
@@ -35,6 +39,7 @@ def select(
         if wanted not in (*catalog.shipped().values(), options.chosen.profile):  # only a new, custom one is checked
             warnings += fit.check_names(db, wanted)
 
+    # An old member runs a release without profiles, so no profile is picked automatically.
     has_old_member = bool((shipped or wanted) and host.transact(old_members))
     if has_old_member and wanted != Profile():
         warnings.append(_OLD_MEMBER)
@@ -65,7 +70,10 @@ def root_names(profile: Profile) -> list[str]:
 
 
 def check_roots(options: FileOptions, given: Collection[str]) -> list[str]:
-    """Raise UsageError for a root that the profile lacks, or return a warning if it has no paths yet."""
+    """Raise UsageError for a root that the profile lacks, or return a warning if it has no paths yet.
+
+    `given` has the names from `--root NAME=DIR`. A root is a folder that the profile's paths are relative to.
+    """
     named = root_names(options.profile)
     for root in (each for each in given if each not in named):
         if named:

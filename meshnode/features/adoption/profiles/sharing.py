@@ -38,7 +38,10 @@ from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, Questi
 
 
 class MembersChoice(NamedTuple):
-    """What the members' files with some tables use."""
+    """The profile in use by the members' files that share a table with this one.
+
+    `best` is the published profile that takes precedence. `syncs_without` says that they have synced rows without any.
+    """
 
     best: PublishedProfile | None
     syncs_without: bool  # they have rows and no profile
@@ -59,7 +62,9 @@ def members_choice(context: Context, tx: Tx, options: FileOptions, tables: Colle
     """Return the profile of the members' files that have one of these tables."""
     mesh = mesh_schema(context, tx)
     plain = [options.renamed.get(name, name) for name in tables if not options.flags.is_local(name)]
+    # A table replicates under its first name, or under a variant of it if its key has a birth token.
     names = {(options.schema, form) for name in plain for form in (name, token_name(name))} & mesh.tables.keys()
+    # Each file is identified by its member, and that member's number for it.
     files = {(site, each.file.file) for name in names for site, each in mesh.tables[name].by_site.items() if each.file}
     published = [
         each.file.profile
@@ -74,7 +79,7 @@ def members_choice(context: Context, tx: Tx, options: FileOptions, tables: Colle
 
 
 def follow_members(workspace: Workspace, file: AdoptedFile) -> None:
-    """Take the members' profile if the table above says so. Raises QuestionError if the file cannot."""
+    """Take the members' profile if the module's table says so. Raises QuestionError if the file cannot."""
     options, chosen = file.options, file.options.chosen
     if not workspace.mesh.with_profile and chosen == ChosenProfile():
         return
@@ -83,6 +88,7 @@ def follow_members(workspace: Workspace, file: AdoptedFile) -> None:
     if members.best == own:
         return
     bound = bindings.read_bindings(workspace.tx, file.no)
+    # The tables that have synced rows.
     in_use = [each for no, each in bound.items() if each.scan is not Scan.MATCH and _has_base(workspace, no)]
     if members.best and members.best.by_user and (own is None or _precedence(members.best) > _precedence(own)):
         chosen = _decode(members.best)
