@@ -16,7 +16,7 @@ PACKAGE = Path(__file__).parents[2] / "meshnode"
 LOGGING = {"debug", "info", "warning", "error", "exception", "critical", "log"}
 HOME = {"log_events.py", "logs.py"}  # the modules that format and write log lines
 AT = {
-    ("session_driver.py", "self._say"): 0,
+    ("session_driver.py", "self._log"): 0,
     ("logs.py", "LogLine"): 0,
 }  # position of the event argument in other logging calls
 
