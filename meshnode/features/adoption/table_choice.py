@@ -42,8 +42,13 @@ class Choice(NamedTuple):
 def choose(
     db: sqlite3.Connection, path: Path, options: FileOptions, named: Sequence[str], left_out: Collection[str]
 ) -> Choice:
-    """Apply `--table` and `--local` to a file. Raises RegistrationError if the result cannot sync."""
+    """Decide which tables of a file sync. Raises RegistrationError if the result cannot sync.
+
+    `named` comes from `--table` and `left_out` from `--local`. `options.tables` sync already. Naming tables keeps the
+    others local, unless the file was adopted as a `whole`. A ledger is a migration tool's table of applied migrations.
+    """
     found = schema.application_tables(db)
+    # A name that is not valid UTF-8 is not returned as `str`.
     names = {name for name in found if isinstance(name, str)}
     local = {repr(bytes(name)): schema.BAD_NAME for name in found if not isinstance(name, str)}
     recognized = ledgers.with_new_ledgers(db, options)
@@ -72,20 +77,23 @@ def _check_parents(
     local: dict[str, str],
     left_out: Collection[str],
 ) -> list[str]:
-    """Raise RegistrationError if a new table's parent cannot sync. Only warn about parents kept local on purpose."""
+    """Raise RegistrationError if a new table's parent cannot sync. Only warn about parents kept local on purpose.
+
+    `local` maps each table that does not sync to the reason. `left_out` has those given with `--local`.
+    """
     lacking = missing_parents(db, [table.name for table in tables], local, options.profile)
-    unable = {
+    unsyncable = {
         name: why for name, why in local.items() if why not in (schema.NOT_CHOSEN, BY_PROFILE) and name not in left_out
     }
     # Refusing would not stop a table that syncs already.
-    if blocking := [each for each in lacking if each.parent in unable and each.table not in options.tables]:
+    if blocking := [each for each in lacking if each.parent in unsyncable and each.table not in options.tables]:
         children = {each.table for each in blocking}
         added = {table.name for table in tables}.difference(options.tables)
         # Suggest all descendants at once, or each attempt would name the next generation.
         while further := missing_parents(db, added - children, children, options.profile):
             children.update(each.table for each in further)
-        raise RegistrationError(_missing_parents_text(blocking, sorted(children), unable))
-    # A guessed reference is no reason to doubt the profile.
+        raise RegistrationError(_missing_parents_text(blocking, sorted(children), unsyncable))
+    # Only a guessed reference has `evidence`. If the profile keeps its parent local, trust the profile over the guess.
     lacking = [each for each in lacking if not (each.evidence and local[each.parent] == BY_PROFILE)]
     return [f"{each.text}, which stays local, so other devices get rows without their parents" for each in lacking]
 
@@ -96,7 +104,11 @@ def stated_reason(options: FileOptions, name: str) -> str:
 
 
 def check_references(db: sqlite3.Connection, choice: Choice, references: Mapping[str, str]) -> None:
-    """Raise UsageError unless each reference leads from a column of the file to a table that it can name."""
+    """Raise UsageError for an invalid `--reference`.
+
+    `references` maps `table.column` to its parent: a synced table with a one-column key, a local table, or "" to say
+    that the column is no reference.
+    """
     parents = {*(table.name for table in choice.tables if len(table.key) == 1), *choice.local, ""}
     columns = {f"{table.name}.{name}" for table in choice.tables for name in table.names}
     for table in choice.local if references else ():
@@ -109,7 +121,7 @@ def check_references(db: sqlite3.Connection, choice: Choice, references: Mapping
 
 
 def replace_warnings(db: sqlite3.Connection, choice: Choice, options: FileOptions) -> list[str]:
-    """Name the local tables that refer to rows which the mesh's will replace."""
+    """Warn about local tables that refer to synced ones, before the mesh's rows replace the file's."""
     links = missing_parents(db, choice.local, [table.name for table in choice.tables], options.profile)
     text = (
         f"rows in the local tables {', '.join(sorted({each.table for each in links}))} refer to rows that are "
@@ -127,6 +139,7 @@ def _missing_parents_text(lacking: Sequence[MissingParent], children: Sequence[s
         f"Add {flags('--local', children)} to keep those rows on this device too. If the application works without "
         f"their parents, and does not delete such rows, add {flags('--local', parents)} instead"
     )
+    # Only a guessed reference has `evidence`.
     if guessed := [f"{each.table}.{each.column}=" for each in lacking if each.evidence]:
         text += f". If a column is no reference, say so as in {flags('--reference', guessed[:1])}"
     return f"{text}. {_PROFILE_ADVICE}"

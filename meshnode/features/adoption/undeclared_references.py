@@ -29,7 +29,7 @@ from meshnode.store.tables.queries import key_of
 
 def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> None:
     """Raise QuestionError if a suspect holds one of these keys, which are given by table."""
-    # A profile that has a table's rows merged or renumbered lists their references, so it takes more to doubt it.
+    # A profile with merge or renumber rules for a table lists the references to it, so ask only about likely ones.
     ruled = {table.app.name for table in session.tables if table.app.rules}
     if not any(keys.values()) or not (affected := suspects.referring_to(keys, only_if_likely=ruled)):
         return
@@ -37,6 +37,7 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
     synced = {table.app.name for table in session.tables if len(table.app.key) == 1}
     others = (each for each in suspects.plausible if each.parents[0] in synced)
     table = next(parent for parent in affected[0].parents if parent in keys)
+    # `likely` is the suggested answer, so clear it unless it is a synced table with a one-column key.
     answerable = (each if each.likely in synced else each._replace(likely="") for each in {*affected, *others})
     raise questions.about_references(table, sorted(answerable))
 
@@ -49,9 +50,10 @@ def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edi
 def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
     """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to."""
     rows = set(plan.hidden)
-    if plan.edits and (active := file_conflicts.active_rows(workspace.tx)):
+    if plan.edits and (conflict_rows := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}
-        for row in (each for each in active if each[0] in workspace.tables and each not in plan.provisional):
+        # Skip the rows of other files, and provisional ones, whose parents may arrive in the next batch.
+        for row in (each for each in conflict_rows if each[0] in workspace.tables and each not in plan.provisional):
             if not written.isdisjoint(_referable_key(workspace.tables[row[0]].app, key_of(row[1]))):
                 rows.add(row)
     keys: dict[str, set[Any]] = defaultdict(set)

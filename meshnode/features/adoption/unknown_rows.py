@@ -30,8 +30,9 @@ class UnknownRows:
         self._found: dict[int, int] = {}  # an id by table, so that a file that waits is not scanned every round
 
     def exist(self, db: sqlite3.Connection, tables: Iterable[BoundTable]) -> bool:
-        """Return whether one of these tables has such a row."""
+        """Return whether a table with integer ids has a row that the store lacks."""
         numbered = [table for table in tables if table.is_numbered]
+        # Check the rows that were found last time first, which usually avoids a scan.
         return any(self._is_still_unknown(db, each) for each in numbered) or any(
             self._scan(db, each) for each in numbered
         )
@@ -45,7 +46,7 @@ class UnknownRows:
 
     def _scan(self, db: sqlite3.Connection, table: BoundTable) -> bool:
         """Search a table for an id that the store lacks, and remember the first."""
-        # The note of an insert gives the row the same token again.
+        # Skip rows whose insert a trigger has recorded: its time gives the row the same token again.
         inserted = {row.key for row in app_file.noted_rows(db, table.app, 0) if row.note and row.note.inserted_ms}
         ids = (row.key[0] for row in app_file.all_rows(db, table.app) if row.key not in inserted)
         while page := list(islice(ids, _PAGE_ROWS)):

@@ -180,6 +180,7 @@ class WorkingCopy:
         """Run one round on the open file, in the order of the table above."""
         session = self.session
         define_collations(db, session.options.profile.collations)
+        # If so, only the application's writes can be new, and the preparation is skipped.
         only_writes = store_unchanged and session.inode == session.state.inode  # the snapshot checks the rest
         if not only_writes:
             self._preparation.run(db, self._sign_all)
@@ -249,9 +250,10 @@ class WorkingCopy:
         )
 
     def _expects_watermark(self, plan: Plan) -> bool:
-        """Return whether a repair has waited for a watermark for less time than a peer may delay it.
+        """Record since when each repair has waited for a watermark, and return whether one may still arrive soon.
 
-        After that, no connected peer has it, and the hidden row's conflict stays listed until one does.
+        A repair undoes a delete only once its author's watermark covers it. A peer may delay a watermark for
+        `QUIET_WATERMARKS_MS`. After that, no connected peer has it, and the hidden row's conflict stays listed.
         """
         now_ms, since_ms = self.session.now_ms, self._awaited_since_ms
         self._awaited_since_ms = {delete: since_ms.get(delete, now_ms) for delete in plan.awaited_deletes}
@@ -272,23 +274,24 @@ class WorkingCopy:
             yield
 
     def _capture(self, db: sqlite3.Connection, newest: tuple[int, float] | None) -> list[BoundTable] | None:
-        """Capture a snapshot up to its `newest` note. Return the changed tables, or None if there was nothing to do.
+        """Capture a snapshot. Return the changed tables, or None if there was nothing to do.
 
-        A question is not asked again, at the cost of a scan, until something has changed.
+        `newest` is the number and time of its last note. Raises QuestionError if the user must decide something. The
+        error is cached until its inputs change, because finding it again takes a scan.
         """
         session = self.session
         state = session.state
         # Further writes do not answer a question about existing rows, but may answer one about missing rows.
-        rows = None if session.is_matching else (session.schema_version, newest)
-        asked = (session.options, state.existing, state.missing, state.position, rows)
-        if self._question is not None and self._question[0] == asked:
+        file_content = None if session.is_matching else (session.schema_version, newest)
+        question_inputs = (session.options, state.existing, state.missing, state.position, file_content)
+        if self._question is not None and self._question[0] == question_inputs:
             raise self._question[1].with_traceback(None)
         self._check_index_order(db)
         reader = FileReader(session, db)
         try:
             captured = reader.capture(newest)
         except QuestionError as question:
-            self._question = (asked, question)
+            self._question = (question_inputs, question)
             raise
         self._may_have_unsigned |= captured
         return reader.changed if captured else None
@@ -303,6 +306,7 @@ class WorkingCopy:
             return
         noted = app_file.noted_tables(db, session.state.captured_to)
         scope = (session.schema_version, stand_ins)
+        # A table that is due for a scan may have been written without notes.
         unchanged = [
             each.app.name
             for each in session.tables
@@ -314,6 +318,7 @@ class WorkingCopy:
 
     def _sign(self) -> bool:
         """Sign some captured rows, and return whether more remain."""
+        # Deferred rows could not be signed earlier, and are tried again.
         if self._may_have_unsigned or self.session.has_deferred:
             self._count_signed(self.session.run(self._sign_page))
         return self._may_have_unsigned
@@ -344,6 +349,7 @@ class WorkingCopy:
         """
         session = self.session
         plan, largest = self._plan(db, force=force, only_writes=only_writes)
+        # There is nothing to write. `_rejected`, the rows that the file refused, applies to one checkout only.
         if session.state.planned is None:
             self._rejected.clear()
             return plan
@@ -369,6 +375,9 @@ class WorkingCopy:
 
         A plan that hides rows is rolled back, and made again once the file has been searched for undeclared references
         to them. The search cannot run inside the job, because the store's writer must not wait for the file.
+
+        With `force`, a checkout is planned even without edits. `only_writes` means that only the application's writes
+        are new since the last round.
         """
         session, checked = self.session, dict[str, set[Any]]()
 
@@ -403,7 +412,10 @@ class WorkingCopy:
             return plan, largest
 
     def _write(self, db: sqlite3.Connection, plan: Plan, largest: dict[int, int]) -> bool:
-        """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out."""
+        """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out.
+
+        `largest` maps table numbers to the store's largest id, so that the application does not reuse a hidden row's.
+        """
         session = self.session
         assert session.state.planned is not None
         tables = [table.app for table in session.tables]
@@ -440,8 +452,9 @@ class WorkingCopy:
     def _must_clear_notes(self) -> bool:
         """Return whether to force a checkout only to clear the notes, which may be many or name a forgotten row."""
         session = self.session
-        count, at = session.state.note or (0, 0.0)
-        quiet = session.now_ms - app_file.note_ms(at) > QUIET_MS
+        count, last_noted_at = session.state.note or (0, 0.0)
+        quiet = session.now_ms - app_file.note_ms(last_noted_at) > QUIET_MS
+        # A checkout takes the write lock, so more notes are tolerated while the application is writing.
         return (session.state.erase and count > 0) or count > (NOTES_KEPT if quiet else NOTES_LIMIT)
 
     def _erase(self, db: sqlite3.Connection) -> None:

@@ -2,6 +2,9 @@
 
 Each page is committed together with its position, so the app resumes correctly after a crash. Commits are not synced to
 disk, because the node resends whatever a power failure loses. Other tables in the file belong to the app.
+
+A *snapshot* is a full copy of the rows. `page.rows` says which part of one a page is, and is empty in a page of
+changes. The copy is *erasing* from when the node erases a row until a snapshot has shown which row that was.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ class CopyPosition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Projection:
-    """Writes the copy. Only `at` may be used from another thread."""
+    """Writes the copy. Only `at`, its position, may be used from another thread. `_stored` is the position on disk."""
 
     def __init__(self, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> None:
         """Open the copy. Raises ConfigError if the file serves another purpose, StoreError if it is unusable."""
@@ -82,6 +85,7 @@ class Projection:
                 meta.write(tx, meta.SITE, bytes.fromhex(position.site))
                 meta.write(tx, _NAME, msgspec.json.encode(position))
         except BaseException:
+            # It may have advanced past rows whose removal was rolled back, so the snapshot must start again.
             self._pruner = None
             raise
         self.at, self._stored, self._pruner = position, position, pruner
@@ -103,7 +107,10 @@ class Projection:
         self._database.close()
 
     def _is_idle(self, page: ProjectionPage) -> bool:
-        """Return whether the page only advances the position past changes to other schemas."""
+        """Return whether the page needs no commit, because it only advances past changes to other schemas.
+
+        The position is still saved after `IDLE_PAGES` such changes.
+        """
         if page.changes or page.rows or page.tables is not None or page.site != self.at.site:
             return False
         return page.epoch == self.at.epoch and page.seq - self._stored.seq < IDLE_PAGES
@@ -150,6 +157,7 @@ class Projection:
         pruner.end(tx, removal_feed, [each.name for each in position.shapes])
         if position.erasing:
             for _, table in queries.registered_tables(tx):
+                # A string is the reason why the table is unusable.
                 if not isinstance(table, str):
                     search_index.erase_deleted(tx, table)
         feed.end()
@@ -194,13 +202,17 @@ def _load_attachment(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Call
         meta.write(tx, _NAME, msgspec.json.encode(fresh))
         return fresh
     try:
-        found = msgspec.json.decode(stored, type=CopyPosition)
+        position = msgspec.json.decode(stored, type=CopyPosition)
     except msgspec.MsgspecError as error:
         raise CorruptStateError(f"{file.path} has damaged sync state; remove it to rebuild the copy") from (error)
-    if found.schema != schema_name:
-        raise ConfigError(f"{file.path} is a copy of schema {found.schema!r}; attach another file for {schema_name!r}")
+    if position.schema != schema_name:
+        raise ConfigError(
+            f"{file.path} is a copy of schema {position.schema!r}; attach another file for {schema_name!r}"
+        )
     # A table that the app has dropped or altered must be recreated and filled from a snapshot.
-    intact = [each for each in found.shapes if projection_tables.is_intact(tx, each.name)]
+    intact = [each for each in position.shapes if projection_tables.is_intact(tx, each.name)]
     return (
-        found if len(intact) == len(found.shapes) else msgspec.structs.replace(found.without_position(), shapes=intact)
+        position
+        if len(intact) == len(position.shapes)
+        else msgspec.structs.replace(position.without_position(), shapes=intact)
     )

@@ -52,7 +52,8 @@ class Feed:
         """Queue a change received from the node."""
         change = incoming.change
         physical, logical = change.hlc or (0, 0)
-        gone = not change.exists and change.op not in changes.HIDES
+        # A purge of revoked events can remove a row without an operation that hides it, such as a delete.
+        is_purged = not change.exists and change.op not in changes.HIDES
         effect = RowEffect(
             change.op,
             incoming.key_bytes,
@@ -62,7 +63,7 @@ class Feed:
             physical,
             logical,
             change.partial,
-            gone,
+            is_purged,
             tuple(change.unmaterialized),
             change.old,
         )
@@ -122,11 +123,12 @@ class Rows:
 
     def write_differences(self, feed: Feed, incoming: Sequence[IncomingChange]) -> None:
         """Write the snapshot rows that differ from the stored ones, and record the differences."""
+        # Skip rows that were written under an earlier primary key.
         incoming = [each for each in incoming if self._table.destination.resolves(each.change.key)]
-        known = row_states.load(self._tx, self.number, [each.key_bytes for each in incoming])
+        states = row_states.load(self._tx, self.number, [each.key_bytes for each in incoming])
         updates = []
         for each in incoming:
-            state, _ = known.get(each.key_bytes, (None, None))
+            state, _ = states.get(each.key_bytes, (None, None))
             before = None if state is None or not state.exists else self._table.get(each.change.key)
             if state is not None and _same(before, each.row):
                 continue
@@ -140,6 +142,7 @@ class Rows:
     def remove(self, feed: Feed, key_bytes: bytes) -> None:
         """Remove a row that is unknown to the node."""
         key = queries.key_of(key_bytes)
+        # A key from an earlier primary key has only a state, and no row in the table.
         before = self._table.get(key) if self._table.destination.resolves(key) else None
         if before is not None:
             self._tx.execute(self._delete, [key[name] for name in self._keys])
@@ -148,7 +151,10 @@ class Rows:
 
 
 class SnapshotPruner:
-    """Removes the rows that a snapshot omits. Each table's rows must arrive in key order."""
+    """Removes the rows that a snapshot omits. Each table's rows must arrive in key order.
+
+    `_table` is the table that is arriving, and `_after` the encoded key up to which it has been pruned.
+    """
 
     def __init__(self) -> None:
         self._table: str | None = None  # the one that the snapshot has reached
@@ -200,6 +206,7 @@ def _state_of(row: RowView) -> RowState:
 
 
 def _same(before: queries.Row | None, row: RowView | None) -> bool:
+    """Return whether the copy's row equals the node's, including the types of its values. None is an absent row."""
     if before is None or row is None:
         return before is None and row is None
     same_state = (set(before.cleared), before.incomplete) == (set(row.cleared), row.incomplete)
@@ -212,7 +219,11 @@ def _with_types(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:
 
 
 def _difference(incoming: IncomingChange, before: queries.Row | None, row: RowView) -> RowEffect:
-    """Return the change from the row that the copy had to the node's row, without an author or a time."""
+    """Return the change from the row that the copy had to the node's row, without an author or a time.
+
+    A column is `cleared` if a delete has emptied it, and `unmaterialized` if no event has written it. The change lists
+    only the columns that have newly become so.
+    """
     old = {} if before is None else before.columns
     typed_new, typed_old = _with_types(row.columns), _with_types(old)
     updates = {name for name in typed_new if typed_new[name] != typed_old.get(name)}

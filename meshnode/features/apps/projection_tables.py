@@ -31,7 +31,8 @@ def is_intact(tx: Tx, name: str) -> bool:
 def sync_tables(tx: Tx, known: Mapping[str, TableShape], shapes: Iterable[TableShape]) -> bool:
     """Create, extend or recreate tables to match. Return whether an existing table now needs a snapshot.
 
-    Raises RegistrationError if the app has its own table of the same name.
+    `known` has the definitions that the app's database has now, and `shapes` the node's. Raises RegistrationError if
+    the app has its own table of the same name.
     """
     needs_snapshot = False
     for shape in shapes:
@@ -63,6 +64,7 @@ def _rename_column(tx: Tx, table: str, old: str, new: str) -> None:
 
 
 def _recreate(tx: Tx, shape: TableShape) -> None:
+    """Create an empty table in place of any earlier copy. Raises RegistrationError if the app uses the name."""
     entry = entry_of(tx, shape.name)
     if entry.registered:
         tx.execute(f"DROP TABLE IF EXISTS main.{quote(shape.name)}")

@@ -47,6 +47,7 @@ class AppService:
         self._runtime = runtime
 
     async def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncGenerator[ProjectionPage]:
+        """Yield a schema's changes until the node closes, after the change `since` in the node's run `epoch`."""
         named = _Schema.named(schema)
         if self._runtime.closed:
             return
@@ -57,6 +58,7 @@ class AppService:
             page, position = await self._runtime.storage.read(partial(_next_page, schema=named, position=position))
             if page is not None:
                 yield page
+            # The app has caught up.
             if position.cursor == before.cursor:
                 await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
@@ -86,6 +88,7 @@ class _Schema(NamedTuple):
 
     @classmethod
     def named(cls, name: str) -> _Schema:
+        # `is_reserved` also checks a table name, so pass a harmless one.
         if not name or "." in name or len(name.encode("utf-8", "replace")) > NAME_BYTES or is_reserved(name, "t"):
             raise UsageError(
                 f"invalid schema name {name[:40]!r}: must be 1 to {NAME_BYTES} bytes, without a dot, and not reserved"
@@ -135,11 +138,12 @@ def _epoch(text: str) -> bytes:
 def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[ProjectionPage | None, _Position]:
     """Return the next page, or None if nothing changed, and the new position."""
     cursor = position.cursor
+    # `cursor.rows` is set in the middle of a snapshot. One also begins if the feed no longer has the app's position.
     is_snapshot = position.cursor.rows is not None or not change_cursor.is_retained(tx, position.cursor.seq)
-    found, next_cursor = change_cursor.read_next_page(tx, cursor, schema.has, CHANGE_PAGE)
-    # A snapshot's changes carry their rows, but do not say which are incomplete.
-    needs_rows = not is_snapshot or any(each.cleared for each in found)
-    rows = row_queries.rows_of(tx, found) if needs_rows else [None] * len(found)
+    page_changes, next_cursor = change_cursor.read_next_page(tx, cursor, schema.has, CHANGE_PAGE)
+    # A snapshot's changes carry their rows, but do not say whether a row with cleared columns is incomplete.
+    needs_rows = not is_snapshot or any(each.cleared for each in page_changes)
+    rows = row_queries.rows_of(tx, page_changes) if needs_rows else [None] * len(page_changes)
     # A column can gain a former name without a change to its SQL table.
     version = catalog.version_now(tx) + schema_records.generation(tx)
     shapes = position.shapes if version == position.version else _shapes(tx, schema)
@@ -151,15 +155,20 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
         site=meta.read_bytes(tx, meta.SITE).hex(),
         epoch=epochs.current(tx).hex(),
         seq=next_cursor.seq,
+        # Keyed by whether the page begins the snapshot, and whether it ends it.
         rows=_PARTS[cursor.rows is None, next_cursor.rows is None] if is_snapshot else "",  # type: ignore[arg-type]
         current=next_cursor.rows is None and next_cursor.seq >= queries.last_change(tx),
         tables=None if shapes == position.shapes else shapes,
-        changes=[_projected(schema, change, row) for change, row in zip(found, rows, strict=True)],
+        changes=[_projected(schema, change, row) for change, row in zip(page_changes, rows, strict=True)],
     )
     return page, reached
 
 
 def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> ProjectedChange:
+    """Pair a change with its current row, and remove the schema from its table name.
+
+    A snapshot's change has no author and carries the whole row, so the caller need not have read `row`.
+    """
     renamed = msgspec.structs.replace(change, table=schema.plain(change.table) or "")
     if row is None and change.exists and change.site is None:  # a snapshot row
         row = RowView(
@@ -171,9 +180,9 @@ def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> Proj
 def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
     """Return the definitions of the schema's usable tables."""
     return [
-        _shape(entry.name, found)
-        for entry, found in queries.registered_tables(tx)
-        if entry.schema == schema.name and isinstance(found, ReplicatedTable)
+        _shape(entry.name, table)
+        for entry, table in queries.registered_tables(tx)
+        if entry.schema == schema.name and isinstance(table, ReplicatedTable)
     ]
 
 

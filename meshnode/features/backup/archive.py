@@ -83,7 +83,10 @@ def chunks_of(stream: BinaryIO) -> Iterator[bytes]:
 
 
 class ArchiveReader:
-    """Reads an archive once. If it is encrypted, `unlock` finds the passphrase, as `Passphrase.open` does."""
+    """Reads an archive once.
+
+    If it is encrypted, `unlock` gets a function that tries a passphrase, and must return the decrypted first chunk.
+    """
 
     def __init__(self, stream: BinaryIO, unlock: Callable[[Unseal], bytes]) -> None:
         self.kind = stream.read(len(BACKUP))

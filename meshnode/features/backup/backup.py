@@ -64,6 +64,7 @@ def backup(
 
 
 def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None, progress: Progress) -> BackupView:
+    """Snapshot the databases into the temporary `folder`, write the archive and verify it. `secret` encrypts it."""
     protected = is_protected(home.site_key_path)
     files = _small_files(home)
     created_ms = wall_ms()
@@ -104,6 +105,7 @@ def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None,
 
 
 def _small_files(home: Home) -> dict[str, bytes]:
+    """Return the content of the home's keys, settings and port file, by file name."""
     load_config(home.config_path)  # a backup with invalid settings could not be restored
     files = {}
     for name in (archive.SITE_KEY, archive.RECOVERY_KEY, archive.CONFIG, archive.PORT):

@@ -43,10 +43,10 @@ def files_in_the_way(home: Home, databases: Iterable[Path]) -> list[Path]:
 
 def require_empty(home: Home, databases: Iterable[Path] = ()) -> None:
     """Raise UsageError if a restore would replace anything."""
-    if found := files_in_the_way(home, databases):
-        flag = "--home" if found[0].parent == home.path.resolve() else "--database"
+    if existing := files_in_the_way(home, databases):
+        flag = "--home" if existing[0].parent == home.path.resolve() else "--database"
         raise UsageError(
-            f"{found[0]} already exists: choose another {flag}, or pass --force to move the old files aside"
+            f"{existing[0]} already exists: choose another {flag}, or pass --force to move the old files aside"
         )
 
 
@@ -91,7 +91,10 @@ def _move_near(source: Path, target: Path, folders: ExitStack) -> Path:
 
 
 def _move_aside(paths: Sequence[Path], incarnation: Path, undo: ExitStack) -> dict[Path, Path]:
-    """Move each file into a new subfolder beside it. Return the subfolders by parent."""
+    """Move each file into a new subfolder beside it. Return the subfolders by parent, and add the reversal to `undo`.
+
+    The `incarnation` file is copied instead. It marks the home as in use, so that `up` cannot create a new mesh in it.
+    """
     kept: dict[Path, Path] = {}
     for path in paths:
         if path.parent not in kept:

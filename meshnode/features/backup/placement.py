@@ -73,7 +73,11 @@ def _real_path(home: Home, setting: str) -> Path:
 
 
 def _checked_target(home: Home, setting: str, flag: str, *, needs_folder: bool = True) -> Path:
-    """Return the path at which to restore a database. Raises UsageError if it cannot be put there."""
+    """Return the path at which to restore a database. Raises UsageError if it cannot be put there.
+
+    `setting` is the configured path. `flag` is the option that errors suggest, if any. `needs_folder` is false for an
+    adopted file that the backup lacks, since nothing is written there.
+    """
     target, folder = _real_path(home, setting), home.path.resolve()
     alternative = f", or pass {flag}" if flag else ""
     if target.is_dir() or target in (folder, *(folder / each.name for each in (*state_files(home), home.lock_path))):

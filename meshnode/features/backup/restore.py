@@ -121,16 +121,21 @@ def _describe(
 
 
 def _unlock(path: Path, secret: Passphrase, unseal: Unseal) -> bytes:
+    """Return the archive's decrypted first chunk. Raises IdentityError if that fails."""
     try:
         return secret.open(path, unseal, None)
     except LockedError:
+        # No passphrase was given. This is also an IdentityError, but must keep its message.
         raise
     except IdentityError as error:
         raise IdentityError(f"cannot decrypt {path}: the passphrase is wrong, or the file is damaged") from error
 
 
 def _staging(home: Path, *, dry_run: bool) -> AbstractContextManager[Path]:
-    """Return a temporary folder on the home's file system, so that files can be renamed into place."""
+    """Return a temporary folder on the home's file system, so that files can be renamed into place.
+
+    A dry run renames nothing, so it can use the system's temporary folder if the home is read-only.
+    """
     folder = next(each for each in (home, *home.parents) if each.exists())
     return scratch_folder(Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder)
 

@@ -23,6 +23,7 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
         start_stride(tx, env)
         tx.execute("DELETE FROM meshnode_invites")  # they may have been used or withdrawn since
         migrations.migrate(tx)
+        # Up to format 7, the store was inside the application's own database.
         if adopted_files.has_old_adoption(tx):
             # SQL writes that the backup caught unsigned get its date. With today's they would beat every later edit.
             meta.write(tx, adopted_files.CAPTURED_BEFORE, min(created_ms or now_ms, now_ms))

@@ -97,6 +97,7 @@ def check_adopted_copies(paths: Iterable[Path]) -> None:
 
 
 def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:
+    """Copy an application's database consistently, and check the copy for damage."""
     if path.is_file() and DatabaseFile(path).is_immutable:  # its folder is read-only
         take_snapshot(DatabaseFile(path), copy, progress)
     else:

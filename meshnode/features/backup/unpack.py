@@ -96,6 +96,7 @@ def _move_adopted_files(home: Home, tx: Tx, *, in_place: bool) -> None:
     for file in adopted_files.read_all(tx):
         part = home.path / f"{COPY}{adopted_part(file.no)}"
         path = unpacked_path(home, file)
+        # The archive lacks a file that was missing or damaged when it was written.
         if part.exists():
             for folder in (path.parent.parent, path.parent):
                 folder.mkdir(mode=0o700, exist_ok=True)
@@ -118,6 +119,7 @@ def _write_database(path: Path, chunks: Iterator[bytes]) -> None:
 
 
 def _write_keys(home: Home, archive: ArchiveReader) -> None:
+    """Write the archive's keys to the home, protected by a passphrase if they were on the original device."""
     for name, path in ((RECOVERY_KEY, home.recovery_key_path), (SITE_KEY, home.site_key_path)):
         if name not in archive.files:
             continue
@@ -169,6 +171,7 @@ def _write_settings(home: Home, archive: ArchiveReader) -> str:
     That setting is cleared, because the database is unpacked into the home and not at its old path.
     """
     database = ""
+    # Settings that the new home already has take precedence.
     if CONFIG in archive.files and not home.config_path.exists():
         write_private(home.config_path, archive.files[CONFIG])
         if database := load_config(home.config_path).database:

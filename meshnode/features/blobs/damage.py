@@ -26,10 +26,11 @@ def discard_damaged(context: Context, tx: Tx, blob: Blob) -> None:
 
 
 def refill_from_rows(context: Context, tx: Tx, stored: StoredBlob) -> None:
-    """Store a missing large value again if a table still shows it. No peer may have it."""
+    """Store a missing large value again if a table still shows it, since that may be the only copy in the mesh."""
     for table_no, key_bytes in references.rows(tx, stored.no):
         table = context.destination(tx, context.tables.numbered(tx, table_no))
         key = queries.key_of(key_bytes)
+        # This device lacks the table, or the event's key does not fit its primary key.
         if table is None or not table.resolves(key):
             continue
         for value in next(visible_rows(tx, table, [[key[column.name] for column in table.key]])):

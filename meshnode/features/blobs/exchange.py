@@ -72,6 +72,8 @@ class BlobExchange:
         """Start the tasks of a link whose hello has arrived. They end with the link.
 
         Transfers pause while a local write is queued, and while `sends_rows` is true.
+
+        `peer_links` returns the sites that the peer is connected to.
         """
         link.allow_streams(FEATURE_BLOBS in offered.features)
         pacer = Pacer(self._storage.changed, lambda: not (sends_rows() or self._storage.jobs_waiting()[0]))
@@ -136,6 +138,7 @@ class BlobExchange:
     async def _mark_unavailable(self) -> bool:
         """Record which blobs no connected peer can supply. Return whether any are still wanted."""
         wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem is not Problem.LOST]
+        # LOST, which means that no member has the blob, is considered only once its download has stalled.
         await self._mark_lost([each for each in wanted if each.problem])
         not_yet_marked = [each.blob for each in wanted if each.problem is not Problem.UNAVAILABLE]
         now = asyncio.get_running_loop().time()
@@ -160,6 +163,7 @@ class BlobExchange:
 
         When answering `asker`, its own report that everyone lacks the blob is ignored, because it may be outdated.
         """
+        # There is one fetcher per connected peer. A peer's `lack.sites` are its own peers that also lack the blob.
         lacks = [(each.peer, each.lacking[blob]) for each in self._fetchers if blob in each.lacking]
         if len(lacks) < len(self._fetchers):
             return Holding.NONE
@@ -192,7 +196,10 @@ def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
 
 
 async def _run_with_recovery(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:
-    """Run `work`. After a failure, start again on a new stream, or close the link if the peer broke the protocol."""
+    """Run `work`. After a failure, start again on a new stream, or close the link if the peer broke the protocol.
+
+    Return whether work remains, which is True after such a failure. Local errors, such as the store's, are raised.
+    """
     try:
         return await work()
     except MeshError as error:

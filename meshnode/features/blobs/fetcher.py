@@ -64,6 +64,7 @@ class BlobFetcher:
         now = asyncio.get_running_loop().time()
         self._round_start = (self._storage.engine.context.blob_changes, now)
         self._stored_any = False
+        # A blob for which this peer sent wrong content is not requested from it for a while.
         self._distrusted = {blob: until for blob, until in self._distrusted.items() if until > now}
         wanted, self._reserved = await self._storage.read(_plan)
         candidates = [blob for blob in wanted if blob not in self._distrusted]
@@ -93,7 +94,10 @@ class BlobFetcher:
         return served
 
     def _should_replan(self) -> bool:
-        """Return whether to plan again. A round must store something first, or constant changes would starve it."""
+        """Return whether to end the round because the wanted blobs have changed, and others may be more urgent.
+
+        A round must first store something and last `REPLAN_S`, or constant changes would starve it.
+        """
         changes, begun = self._round_start
         changed = self._stored_any and changes != self._storage.engine.context.blob_changes
         return changed and asyncio.get_running_loop().time() - begun > REPLAN_S
@@ -132,7 +136,10 @@ class BlobFetcher:
             await cancel_and_wait(*storing)
 
     async def _receive(self, blob: Blob, numbers: Sequence[int], storing: deque[asyncio.Future[None]]) -> None:
-        """Queue each part for the writer while the next arrives."""
+        """Request these parts, and queue each for the writer while the next arrives.
+
+        `storing` holds the pending writes, which the caller must await. Its length is limited to bound memory.
+        """
         await self._requester.request(Get(blob, numbers))
         for part in numbers:
             data = await self._requester.answer_untrusted(BLOB_CHUNK_BYTES)

@@ -48,7 +48,10 @@ def release_row(tx: Tx, table_no: int, key: bytes) -> None:
 
 
 def remove_abandoned(tx: Tx) -> bool:
-    """Remove part of a blob that has no address and is not being added. This is quicker to find than other garbage."""
+    """Remove part of a blob that has no address and is not being uploaded. Return whether there was one.
+
+    This is quicker to find than other garbage. An upload in progress has a nonzero `kept_until_ms`.
+    """
     found = tx.execute("SELECT no FROM meshnode_blobs WHERE hash IS NULL AND NOT kept_until_ms LIMIT 1").fetchone()
     if found is not None:
         _remove_some(tx, found[0])
@@ -70,16 +73,17 @@ def _remove_some(tx: Tx, number: int) -> None:
 
 def _next_unused(tx: Tx, now_ms: int) -> int | None:
     """Return the number of a blob that no event, conflict or unsigned write needs, or None."""
-    found = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
-    for number, hash_, _, _ in found:
+    unreferenced = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
+    for number, hash_, _, _ in unreferenced:
         if hash_ is None:  # an unfinished upload, to which nothing can refer
             return int(number)
-    if not found:
+    if not unreferenced:
         return None
     needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
     # A file that is not being captured may have a row for an attachment that no event has referred to yet.
     is_paused = any(file.state.problem for file in adopted_files.read_all(tx))
-    for number, hash_, size, kept_until_ms in found:
+    for number, hash_, size, kept_until_ms in unreferenced:
+        # An upload sets this time, and the first event that refers to the blob clears it.
         was_never_referenced = bool(kept_until_ms)
         if Blob(hash_, size) not in needed and not (was_never_referenced and is_paused):
             return int(number)

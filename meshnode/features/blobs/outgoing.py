@@ -56,15 +56,20 @@ def _rows_lacking_content(tx: Tx) -> set[RowId]:
     tables = {each.no for each in replicated_tables(tx) if each.registered and each.no is not None}
     rows = {(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}
     conflicts = {row: blobs for row, blobs in RowNeeds(tx).of_conflicts.items() if row[0] in tables}
+    # No member has a LOST blob, so a conflict no longer waits for it.
     lacking = {each.blob for each in wanted_blobs(tx) if each.problem is not Problem.LOST} if conflicts else set()
     return rows | {row for row, blobs in conflicts.items() if not lacking.isdisjoint(blobs)}
 
 
 def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -> list[Outgoing]:
-    """Return the blobs that a peer may receive and is not known to have, oldest first. None stands for a new peer."""
+    """Return the blobs that a peer may receive and is not known to have, oldest first.
+
+    `site_no` is the peer's number, or None to assume that it has no blobs. `offered` is its table scope. Each result
+    names the last event in the log that refers to the blob and that the peer may receive.
+    """
     if not references.exist(tx):
         return []
-    allowed, found = TableFilter.read(tx, offered, now_ms), {}
+    allowed, by_number = TableFilter.read(tx, offered, now_ms), {}
     rows = tx.execute(
         "SELECT no, hash, size, position, log.site_no, log.table_no, physical FROM meshnode_blobs"
         " CROSS JOIN meshnode_blob_refs ON blob_no = no CROSS JOIN meshnode_log AS log USING (position)"
@@ -75,8 +80,8 @@ def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -
     )
     for no, hash_, size, position, author_no, table_no, physical in rows:
         if allowed(table_no, physical):
-            found[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, Problem.NONE), position, author_no, table_no)
-    return list(found.values())
+            by_number[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, Problem.NONE), position, author_no, table_no)
+    return list(by_number.values())
 
 
 def count_unconfirmed(tx: Tx, site: bytes, offered: PeerFilter, now_ms: int) -> int:

@@ -46,6 +46,7 @@ def missing_parts(context: Context, tx: Tx, blob: Blob, reserved: Collection[int
     stored = content.find(tx, blob)
     if stored is None or not stored.missing:
         return []
+    # Unlike an attachment, a large value is also copied into its table and into any adopted file.
     is_value = not all(each.is_attachment for each in references.to_blob(tx, stored.no))
     check_disk(context, stored.missing_bytes + (blob.size * (_VALUE_COPIES - 1) if is_value else 0))
     chunks = [number + 1 for number in content.missing_chunks(tx, stored)]
@@ -87,6 +88,7 @@ def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, contex
         valid = len(data) == blob.chunk_size(part - 1) and content.put_chunk(tx, stored, part - 1, data)
     if not valid:
         raise MalformedError(f"part {part} of blob {blob.hash.hex()[:16]} does not match its hash")
+    # The sender has the blob, so it need not be asked to confirm that.
     holders.add(tx, context.sites.number(tx, peer), [stored.no])
     if content.has(tx, blob) and not content.any_problem(tx):
         notices.end(tx, NO_ROOM)
@@ -105,4 +107,5 @@ def record_failure(peer: bytes, blob: Blob, error: NoRoomError | MalformedError,
     if isinstance(error, MalformedError):
         context.record_notice(tx, WRONG_CONTENT, peer, f"{error}; it was discarded and is requested again")
     elif content.set_problem(tx, [blob], Problem.NO_ROOM):
+        # Reported only when the problem is new, not on every retry.
         context.record_notice(tx, NO_ROOM, None, str(error))

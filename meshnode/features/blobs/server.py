@@ -42,6 +42,7 @@ class BlobServer:
                 stream.abort()
 
     async def _answer_all(self, stream: SideStream) -> None:
+        """Answer requests until the stream ends, which raises TransportError. A malformed one closes the connection."""
         try:
             while True:
                 request = decode_request_untrusted(await streams.receive_untrusted(stream, REQUEST_BYTES))

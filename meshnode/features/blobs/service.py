@@ -35,6 +35,7 @@ class AttachmentService:
     async def add_attachment(
         self, source: str | os.PathLike[str] | Stream, name: str | None, progress: Callable[[int, int], object] | None
     ) -> Attachment:
+        """Store a file or stream. `progress` gets the bytes stored so far and the total, which is 0 while unknown."""
         if isinstance(source, str | os.PathLike):
             steps = self.import_attachment(Path(source), name=name)
         else:
@@ -74,8 +75,8 @@ class AttachmentService:
         number, skip = divmod(offset, BLOB_CHUNK_BYTES)
         async with aclosing(self._download(blob, timeout_s)) as states:
             async for _ in states:
-                verified = await self._runtime.storage.read(partial(_has_digests, blob=blob))
-                while verified and number < blob.chunks:
+                has_digests = await self._runtime.storage.read(partial(_has_digests, blob=blob))
+                while has_digests and number < blob.chunks:
                     data = await self._runtime.storage.read(partial(_read_chunk, blob=blob, number=number))
                     if data is None:
                         break
@@ -112,7 +113,10 @@ class AttachmentService:
         yield AttachmentProgress(phase="storing", bytes=added.size, size=added.size, attachment=added)
 
     async def _download(self, blob: Blob, timeout_s: float) -> AsyncGenerator[StoredBlob]:
-        """Request a blob, and yield its state whenever more has arrived. The last state is complete."""
+        """Request a blob, and yield its state whenever more has arrived. The last state is complete.
+
+        Raises NotFoundError for an unknown blob, and BehindError after `timeout_s` without progress.
+        """
         loop, runtime = asyncio.get_running_loop(), self._runtime
         last_missing, deadline = None, 0.0
         while True:

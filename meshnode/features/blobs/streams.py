@@ -111,7 +111,10 @@ class Pacer:
         self._runs_until = 0.0  # a time of the event loop
 
     async def pause_for_rows(self) -> None:
-        """Wait until the peer has acknowledged the rows, unless it is the transfer's turn."""
+        """Wait until the peer has acknowledged the rows, for at most `LONGEST_PAUSE_S`.
+
+        After a pause, the transfer runs uninterrupted for a proportional time, so constant writes cannot starve it.
+        """
         now = asyncio.get_running_loop().time
         if self._rows_delivered():
             return

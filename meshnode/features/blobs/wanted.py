@@ -28,8 +28,10 @@ def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool =
         return []
     tables, blob_settings = replicated_tables(tx), settings.read(tx)
     eager_tables = [each for each in tables if on_demand or not blob_settings.is_on_demand(each.schema, each.name)]
+    # Open conflicts add blobs only if some table's attachments are downloaded on demand.
     conflicts = RowNeeds(tx).of_conflicts.values() if len(eager_tables) < len(tables) else ()
     in_conflicts = [stored.no for blobs in conflicts for blob in blobs if (stored := content.find(tx, blob))]
+    # The unary `+` keeps SQLite from searching by table instead of by blob.
     found = tx.execute(
         "SELECT no, hash, size, missing, problem FROM meshnode_blobs WHERE missing"  # noqa: S608  # only numbers
         + ("" if only is None else f" AND no IN ({_sql_list(only)})")
@@ -43,7 +45,7 @@ def wanted_blobs(tx: Tx, only: Sequence[int] | None = None, *, on_demand: bool =
 
 
 def replicated_tables(tx: Tx) -> list[TableEntry]:
-    """Return the tables whose blobs this node downloads."""
+    """Return the tables whose blobs this node downloads: those in its scope, if their class replicates at all."""
     policy, known = policies.read(tx), TableNumbers().known(tx)
     return [each for each in known if policy.days(each.table_class) and policy.scope.contains(each.schema, each.name)]
 
@@ -85,6 +87,7 @@ def reserved_blobs(tx: Tx, wanted: Sequence[StoredBlob]) -> frozenset[int]:
         return frozenset()
     needs = RowNeeds(tx)
     requested = {no for (no,) in tx.execute("SELECT no FROM meshnode_blobs WHERE missing AND requested")}
+    # A blob larger than the whole quota can never be stored, so it must not reserve room.
     fitting = (each for each in wanted if each.blob.size <= quota)
     return frozenset(each.no for each in fitting if each.no in requested or needs.includes(each))
 
@@ -124,6 +127,7 @@ def _rows_due(tx: Tx) -> bool:
     """Return whether a row was held back for lack of a large value that has arrived since."""
     if waiting_rows.any_due(tx):
         return True
+    # Besides events that wait to be merged, a merged row may be withheld from its table. A limit of -1 lists them all.
     for table_no in (each.no for each in TableNumbers().known(tx) if each.registered and each.no is not None):
         for key in row_states.withheld_because(tx, table_no, Cause.NO_CONTENT, -1):
             state = row_states.get(tx, table_no, key)

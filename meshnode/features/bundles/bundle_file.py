@@ -48,7 +48,10 @@ class Input(Protocol):
 
 
 class BundleReader:
-    """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened."""
+    """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened.
+
+    The *seal* is the last frame: the writer's signature over the digest of everything before it.
+    """
 
     def __init__(self, path: Path, file: Input | None = None) -> None:
         self.path = path
@@ -109,6 +112,7 @@ class BundleReader:
 
     def damaged(self, error: ProtocolError) -> BundleError:
         """Build the error for a decoding failure. An oversized frame length indicates foreign data."""
+        # A bundle in another format version is not damaged.
         if error.code is CloseCode.VERSION:
             return self.fault(str(error))
         what = "unexpected data inside or after it" if error.code is CloseCode.LIMIT else str(error)

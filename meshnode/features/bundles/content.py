@@ -81,7 +81,8 @@ def wants_untrusted(frame: Introduce) -> list[Blob]:
 
 
 def parts_untrusted(frames: Iterable[Introduce]) -> Iterator[UnverifiedPart]:
-    """Join the pieces in these frames. Raises ProtocolError."""
+    """Reassemble the parts, which are split over adjacent frames. Raises ProtocolError."""
+    # A piece has three records: the marker, a name made of the blob's address and the part's number, and the data.
     pieces = (frame.records for frame in frames if len(frame.records) == 3 and frame.records[0] == _PART)
     for name, group in groupby(pieces, lambda records: records[1]):
         if len(name) != ADDRESS_BYTES + _NUMBER_BYTES:

@@ -96,28 +96,28 @@ class ExportPlan:
 def begin(context: Context, to: bytes | None, *, name: str, software: str) -> ExportPlan:
     """Plan a bundle for one member, or for any. Raises MembershipError unless both devices are active members."""
     with context.transaction() as tx:
-        membership, own = context.membership, context.site
-        public_key = membership.key_of(own)
-        if membership.retired(own) is not None or public_key is None:
+        membership, own_site = context.membership, context.site
+        public_key = membership.key_of(own_site)
+        if membership.retired(own_site) is not None or public_key is None:
             raise MembershipError(
                 RETIRED_HERE if public_key else "cannot export a bundle: this device is not a member of the mesh"
             )
-        others = [each.site for each in membership.members() if each.site != own and each.cutoff is None]
+        others = [each.site for each in membership.members() if each.site != own_site and each.cutoff is None]
         if to is not None and to not in others:
             raise MembershipError("cannot export a bundle for that device: it is retired or is not a member")
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         recipients = others if to is None else [to]
         offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
         vector_clock = frontier.read(tx)
-        clock = frontier.tick(vector_clock, own)
-        frontier.write_local(tx, vector_clock, own)
+        clock = frontier.tick(vector_clock, own_site)
+        frontier.write_local(tx, vector_clock, own_site)
         received = {each: received_positions(context, tx, each) for each in recipients[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answered_request_ids(context, tx, recipients)
         return ExportPlan(
             head=Bundle(
                 tag=mesh_tag(context.mesh_id),
-                site=own,
+                site=own_site,
                 public_key=public_key,
                 to=to,
                 name=name.encode()[:LABEL_BYTES].decode(errors="ignore"),
@@ -152,6 +152,7 @@ def _introduction(context: Context, tx: Tx) -> tuple[bytes, ...]:
 
 
 def _open_requests(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[BundleRequests, ...]:
+    """Return this node's unanswered history requests, as one frame per recipient that has any."""
     asked = [
         BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in recipients
     ]
@@ -172,6 +173,7 @@ def _with_schema_records(
         frames.append(BundleRequests(SCHEMA_SITE, tuple(offer.data)))
         positions = positions[len(done) :]
         size += len(encode_frame(frames[-1]))
+        # An importer rejects a bundle that exceeds either limit.
         if len(frames) > FRONTIER_SITES or size > BUNDLE_SCHEMA_BYTES:
             context.record_notice(tx, "schema-limit", None, "a bundle has no room for all table definitions")
             return tuple(frames[:-1])
@@ -231,6 +233,7 @@ class BundleFrames:
         plan = self.plan
         allowed = TableFilter.read(tx, plan.offered, self.wall_ms())
         offer = offers.events_after(tx, self.cursor, plan.omitted_author, allowed, plan.last, self.batch)
+        # The log may have grown since the export began.
         data = [each for position, each in zip(offer.positions, offer.data, strict=True) if position <= plan.last]
         self.cursor = plan.last if offer.exhausted else min(offer.scanned_to, plan.last)
         if not data:

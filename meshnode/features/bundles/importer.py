@@ -66,6 +66,8 @@ class BundleImporter:
         size = 0
         for data in self._parts:
             part = self._decoded(data)
+            # So that older readers skip them, blobs travel as `introduce` frames, and table definitions as requests to
+            # the dummy `SCHEMA_SITE`. Both are noted on `self` for later.
             if isinstance(part, Introduce) and content.is_content(part):
                 self._note_content(part)
             elif isinstance(part, Introduce):
@@ -91,14 +93,17 @@ class BundleImporter:
             raise self.fault(str(error)) from error
 
     def content_frames(self) -> Iterator[Introduce]:
-        """Read the frames with blobs again."""
+        """Read the file again, and yield the leading `introduce` frames, which carry the blobs, if there are any."""
         for part in map(self._decoded, self.reader.parts() if self.has_content else ()):
             if not isinstance(part, Introduce):
                 return
             yield part
 
     def read(self) -> Read | None:
-        """Read and verify the next frame. Return None at the end."""
+        """Read the next frame. Return its content, its numbered form and its verified events, or None at the end.
+
+        Watermarks have no numbered form. A frame that an earlier import has committed is not verified again.
+        """
         data = next(self._parts, None)
         if data is None:
             return None

@@ -97,7 +97,7 @@ def begin_untrusted(
 
     Raises MembershipError unless both devices are active members, and ProtocolError if there are too many devices.
     """
-    asked = [each for part in asks if part.site == context.site for each in _requests_untrusted(part)]
+    requests_to_us = [each for part in asks if part.site == context.site for each in _requests_untrusted(part)]
     if opened.next != 1:
         raise ProtocolError("bundle frames must be numbered from 1")
 
@@ -108,7 +108,7 @@ def begin_untrusted(
         peers.save_bundle_header(tx, PeerRow(head.site, head.name, head.software, context.env.wall_ms(), 0), scope)
         stream = stream_of(context, tx, head.site, BUNDLE_PATH)
         apply_report(context, tx, stream, head.holds.get(context.site))
-        if not record_requests(tx, stream, asked):
+        if not record_requests(tx, stream, requests_to_us):
             context.record_notice(tx, "request-limit", head.site, "the peer's bundle has too many open requests")
         received = inbound.read_inbound(tx, stream)
         request_if_resumed(context, tx, stream.no, met=received is not None)
@@ -158,7 +158,11 @@ def commit_frame(
     *,
     settle: bool,
 ) -> IngestOutcome:
-    """Commit a frame. Pass `settle=False` to leave the cursor alone after a frame that must be resent."""
+    """Commit a frame of the bundle `epoch`. `checked` has the verification results of its events.
+
+    Pass `settle=False` once an earlier frame had a rejected item. The cursor then stays before that frame, so that the
+    peer sends it again.
+    """
 
     def work(tx: Tx) -> IngestOutcome:
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
@@ -237,6 +241,7 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
     def work(tx: Tx) -> bool:
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
         before = peer_watermarks.of_peer(tx, peer)
+        # The first three fields name the group: one author's events in one table.
         watermarks = {each[:3]: PeerWatermark(Hlc(each.physical, each.logical), now_ms) for each in claims}
         advanced = {
             group: mark for group, mark in watermarks.items() if group not in before or mark.hlc > before[group].hlc

@@ -69,7 +69,7 @@ class Verdict(NamedTuple):
 
     @property
     def missing(self) -> list[Reference]:
-        """The references that hide the row."""
+        """The references that hide the row: those without a parent, unless SET NULL has cleared them."""
         return [each for each in self.unmet if None not in each.parent_values(self.base.file_row)]
 
 
@@ -97,7 +97,11 @@ class _Link(NamedTuple):
 
 
 class _Row:
-    """A row while it is decided."""
+    """A row while it is decided.
+
+    `mesh_row` has its replicated values, and `file_row` the same with the `mapped` references replaced. `had` collects
+    every claim that it has had in any attempt.
+    """
 
     def __init__(self, row: RowId, table: BoundTable, base: BaseRow, *, is_fixed: bool) -> None:
         self.id = row
@@ -139,7 +143,7 @@ class _Row:
         return None if row.hidden else row
 
     def verdict(self) -> Verdict:
-        """Return the outcome, with the links by which a later change finds the row again."""
+        """Return the outcome, with the parents and former claims by which a later change finds the row again."""
         parents = {link.claim for link in self.links}
         # A mapped row depends on the parent that it names, and on the stand-in that the file shows.
         for link in self.links if self.mapped else ():
@@ -163,7 +167,11 @@ class _Row:
 
 
 def _connect(world: World) -> list[_Row]:
-    """Return the rows that could be shown, each linked to the rows that its references name."""
+    """Return the rows that could be shown, each linked to the rows that its references name.
+
+    Unsigned rows, whose change only the file has, are fixed. So are the `settled` ones, which are outside this decision
+    but may be parents. Deleted, incomplete and invalid rows (`UNFIT`) are hidden whatever the others are.
+    """
     tables = {table.no: table for table in world.tables.values()}
     rows = [
         _Row(row, tables[row[0]], base, is_fixed=base.unsigned is not None)
@@ -173,10 +181,10 @@ def _connect(world: World) -> list[_Row]:
     settled = {row: _Row(row, tables[row[0]], base, is_fixed=True) for row, base in world.settled.items()}
     for each in settled.values():
         each.rival = settled.get((each.id[0], each.base.rival or b""))
-    names = _index_by_claim(world, sorted((*rows, *settled.values()), key=lambda row: row.id))
+    by_claim = _index_by_claim(world, sorted((*rows, *settled.values()), key=lambda row: row.id))
     for row in rows:
         for reference in () if row.is_fixed else row.table.app.references:
-            _link(world, row, reference, names)
+            _link(world, row, reference, by_claim)
     return rows
 
 
@@ -186,7 +194,8 @@ def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Clai
     claim = reference.target.claim(reference.parent_values(row.mesh_row))
     if claim is None:
         return
-    # The author has recorded which of the rows with that id it meant, or that there was none.
+    # A token tells apart rows that got one id on different devices. The author has recorded the token of the parent
+    # that it meant, or DANGLING if its own file had no such parent.
     token = references.decode(reference, row.mesh_row)
     is_dangling = token == references.DANGLING
     parents = [] if is_dangling else by_claim.get((table.no, claim), [])
@@ -199,12 +208,15 @@ def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Clai
 
 
 def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Row]]:
-    """Index rows by the values through which the group can refer to them."""
+    """Index the possible parents by the unique values that the group's foreign keys refer to.
+
+    Also adds the columns of those values to each row's `referred`.
+    """
     targets = defaultdict(set)
     for table in world.tables.values():
         for reference in table.app.references if table.no in world.group else ():
             targets[world.tables[reference.parent].no].add(reference.target)
-    names = defaultdict(list)
+    by_claim = defaultdict(list)
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
         versions = (row.mesh_row, row.file_row) if row.mapped and row.id[0] not in world.group else (row.mesh_row,)
@@ -212,8 +224,8 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
             row.referred.update(target.columns or ())
             for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
                 if claim is not None:
-                    names[row.id[0], claim].append(row)
-    return names
+                    by_claim[row.id[0], claim].append(row)
+    return by_claim
 
 
 class _Followed(NamedTuple):
@@ -227,37 +239,42 @@ class _Followed(NamedTuple):
 def _follow(row: _Row) -> _Followed:
     """Lead each reference to its parent, else to its stand-in, else to null. Otherwise the row is an orphan."""
     mapped: Values = {}
-    needed = dict[Reference, bytes | None]()
+    parent_claims = dict[Reference, bytes | None]()
     unmet = []
     is_orphan = False
     for link in row.links:
         reference = link.reference
         if any(not parent.hidden and _has_referenced_values(parent, link) for parent in link.named):
-            needed[reference] = link.claim[1]
+            parent_claims[reference] = link.claim[1]
         elif parent := next(filter(None, map(_Row.stand_in, link.named)), None):
             values = [parent.file_row.get(name) for name in reference.parent_columns]
             mapped.update(zip(reference.columns, values, strict=True))
-            needed[reference] = reference.target.claim(values)
+            parent_claims[reference] = reference.target.claim(values)
         elif not link.is_optional:
             unmet.append(reference)
+            # `columns` excludes the primary key, which cannot be set to null.
             if reference.on_delete == "SET NULL" and all(name in row.table.app.columns for name in reference.columns):
                 mapped.update(dict.fromkeys(reference.columns))
             else:
                 is_orphan = True
-    if mapped and not _is_valid_mapping(row, {**row.mesh_row, **mapped}, needed):
+    if mapped and not _is_valid_mapping(row, {**row.mesh_row, **mapped}, parent_claims):
         return _Followed({}, unmet, is_orphan=True)
     return _Followed(mapped, unmet, is_orphan)
 
 
 def _has_referenced_values(parent: _Row, link: _Link) -> bool:
-    """Return whether a parent has the reference's values in the file too."""
+    """Return whether the file shows a parent with the referenced values. Only mapping can have changed them."""
     reference = link.reference
     values = [parent.file_row.get(name) for name in reference.parent_columns] if parent.mapped else None
     return values is None or reference.target.claim(values) == link.claim[1]
 
 
 def _is_valid_mapping(row: _Row, view: Values, needed: Mapping[Reference, bytes | None]) -> bool:
-    """Return whether a mapped row is still valid, and its references agree about the columns that they share."""
+    """Return whether `view`, the row after mapping, has a full key and passes its table's checks.
+
+    `needed` has the claim of each reference's parent. Two references may share a column, so mapping one must not lead
+    the other to a different parent.
+    """
     agree = all(each.target.claim(each.parent_values(view)) in (claim, None) for each, claim in needed.items())
     return agree and None not in row.table.app.key_of(view) and not row.table.checks.problem(view)
 
@@ -295,6 +312,7 @@ class _Attempt:
                 loser.is_disturbed = True
                 if loser.hidden is Hidden.DUPLICATE:
                     loser.is_merged = loser.table.app.is_merged(loser.claims, winner.claims)
+                    # The loser's children now refer to the winner, and must be followed again if it is hidden.
                     self._children[winner] += self._children[loser]
             followed = self._cascade([child for row in hidden for child in self._children[row]])
             self._find_clashes({*hidden, *followed})
@@ -320,6 +338,7 @@ class _Attempt:
                     continue
                 self._mappings[row].append(mapped)
                 before, row.mapped = row.file_row, mapped
+                # Its children are affected only if a column that they may refer to has changed.
                 if differing(before, row.file_row, list(row.referred)):
                     row.is_disturbed = True
                     parents.append(row)
@@ -343,18 +362,20 @@ class _Attempt:
 
     def _stage_losers(self, contenders: set[_Row]) -> None:
         """Let each row, in order of precedence, keep all its unique values or lose. Put the losers in their stages."""
-        kept: dict[_Claim, tuple[int, _Row]] = {}
+        keeper_by_claim: dict[_Claim, tuple[int, _Row]] = {}
         losers = []
         for place, row in enumerate(_in_order(contenders)):
             for stage in self._stages:
                 stage.pop(row, None)
             wanted = [(row.id[0], claim) for claim in row.claims]
-            if row.is_fixed or kept.keys().isdisjoint(wanted):
-                kept.update(dict.fromkeys(wanted, (place, row)))
+            if row.is_fixed or keeper_by_claim.keys().isdisjoint(wanted):
+                keeper_by_claim.update(dict.fromkeys(wanted, (place, row)))
             else:
                 losers.append((row, wanted))
         for row, wanted in losers:
-            winners = [each for _, each in sorted({kept[claim] for claim in wanted if claim in kept})]
+            winners = [
+                each for _, each in sorted({keeper_by_claim[claim] for claim in wanted if claim in keeper_by_claim})
+            ]
             # Under a profile's rules, a row often loses its id to one row and is a duplicate of another.
             candidates = winners if row.table.app.rules else winners[:1]
             stand_in = next((each for each in candidates if _is_duplicate(each, row)), None)
@@ -365,14 +386,14 @@ class _Attempt:
 
     def _contenders(self, claims: list[_Claim]) -> set[_Row]:
         """Return the shown rows that have these claims, and all that share a claim with those, however indirectly."""
-        found, seen = set[_Row](), set[_Claim]()
+        contenders, seen = set[_Row](), set[_Claim]()
         while claims:
             if (claim := claims.pop()) not in seen:
                 seen.add(claim)
-                rows = self._holders[claim] - found
-                found |= rows
+                rows = self._holders[claim] - contenders
+                contenders |= rows
                 claims += [(row.id[0], each) for row in rows for each in row.claims]
-        return found
+        return contenders
 
     def _update_reason(self, row: _Row, followed: _Followed, stand_in: _Row | None) -> _Row | None:
         """Bring a hidden row's reason up to date. If no shown row is in its way, return the one that it lost to."""
@@ -410,6 +431,7 @@ def _in_order(rows: Iterable[_Row]) -> list[_Row]:
 def _seniority(row: _Row) -> tuple[int, bool, int, RowId]:
     """Return a sort key: fixed rows first and demoted ones last, then those never deleted, then the oldest."""
     tier = 0 if row.is_fixed else 2 if row.failed_wins == _DEMOTED else 1
+    # Only tables whose rows can share an id have a token column. Tokens sort by the time of the insert.
     token = row.table.token
     return (tier, False, 0, row.id) if token is None else (tier, row.base.revived, row.mesh_row[token], row.id)
 
@@ -436,5 +458,6 @@ def _is_duplicate(winner: _Row, loser: _Row) -> bool:
 
 
 def _clash_kind(winner: _Row, loser: _Row) -> Hidden:
+    """Return SAME_ID if two rows of a table with integer ids clash on the id, and UNIQUE for any other clash."""
     # The first claim is the primary key.
     return Hidden.SAME_ID if loser.table.is_numbered and winner.claims[0] == loser.claims[0] else Hidden.UNIQUE

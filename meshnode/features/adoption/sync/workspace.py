@@ -92,13 +92,13 @@ class Workspace:
         return self._defaults[table.no]
 
     def missed_renames(self, table: BoundTable) -> dict[str, str]:
-        """Return the former names that members report for columns whose rename this node did not see."""
-        defined = self.mesh.table(table.schema, table.name).by_site.values()
+        """Map columns to the former names that members report, if this file is not known to have had those names."""
+        definitions = self.mesh.table(table.schema, table.name).by_site.values()
         binding = self.bindings[table.no]
         return {
             column.name: column.renamed_from
-            for each in defined
-            for column in each.columns
+            for definition in definitions
+            for column in definition.columns
             if column.renamed_from and column.name in table.app.columns and not binding.has_had(column.renamed_from)
         }
 
@@ -124,7 +124,7 @@ class Workspace:
         return [(self.parent_table(each).no, claim) for each, claim in claims if claim is not None]
 
     def shown_parent(self, reference: Reference, view: Mapping[str, Any]) -> BaseRow | None:
-        """Return the row that a foreign key refers to in the file, or None."""
+        """Return the shown row that a foreign key of the file's row `view` refers to, or None if null or dangling."""
         claim = reference.target.claim(reference.parent_values(view))
         found = None if claim is None else base_rows.holder(self.tx, self.parent_table(reference).no, claim)
         return None if found is None else found[1]
@@ -135,7 +135,10 @@ class Workspace:
         return parent.values[column] if column is not None and reference.target.is_key else None
 
     def translate(self, reference: Reference, parent: BaseRow | None) -> Values:
-        """Return the mesh's values for a foreign key whose parent has another key in the file than in the mesh."""
+        """Return the mesh's values for a foreign key whose parent has another key in the file than in the mesh.
+
+        `parent.mapped` has the columns that differ, and the result has only the referring columns for those.
+        """
         if parent is None or not parent.mapped:
             return {}
         pairs = zip(reference.columns, reference.parent_columns, strict=True)
