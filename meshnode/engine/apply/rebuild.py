@@ -72,6 +72,7 @@ class Rebuild:
         self._choice = choice
         self._former_horizon = former_horizon  # the log may lack the events of cells below it
         self._selects_all = choice is None and keys is None
+        # Each way of selecting rows has its own temporary table.
         self._buffer = RebuildBuffer("whole" if self._selects_all else "chosen" if keys is None else "named")
         self._buffer.create(tx)
         self._selected_to: bytes | None = after  # the last key scanned; None once selection is done
@@ -115,12 +116,13 @@ class Rebuild:
         found, self._merged_to = event_log.read_table_up(tx, self._destination.no, self._merged_to, top, BYTES_PER_STEP)
         events: dict[bytes, list[Event]] = {}
         for event in (event_log.parse(each.event) for each in found):
+            # Rows up to `after` are finished, and take new events through the normal apply path.
             if self._is_usable(event) and event.key_bytes > self.after:
                 events.setdefault(event.key_bytes, []).append(event)
         for key_bytes, row_events in events.items():  # one row in memory at a time: its values may be large
             merge = self._buffer.find(tx, key_bytes)
             if merge is None and not self._selects_all:
-                continue
+                continue  # the row was not selected
             merge = merge or RowMerge(None)
             for event in row_events:
                 _merge_event(merge, self._destination, event)
@@ -141,21 +143,27 @@ class Rebuild:
         updates = []
         for key_bytes, from_log in page:
             key = key_values(self._destination, key_bytes)
-            if key is not None:
-                state, reason = before.get(key_bytes, (None, None))
+            if key is not None:  # None: the row belongs to a former primary key
+                state, withheld_reason = before.get(key_bytes, (None, None))
                 merge = self._with_kept_state(tx, state, from_log)
                 self._index_blobs(tx, key_bytes, merge)
-                updates.append(RowUpdate(key_bytes, key, state, reason, merge.state, merge.values))
+                updates.append(RowUpdate(key_bytes, key, state, withheld_reason, merge.state, merge.values))
                 _note_partial(self._context, tx, self._entry, self._destination, updates[-1])
         self.rewritten += self._rematerializer(tx).write(updates)
+        # A selected row may have lost one side of a conflict without any change to its state.
         states = {each.key_bytes: each.after for each in updates if not self._selects_all or each.after != each.before}
         Derivation(self._context, tx, self._entry, self._destination).rebuild(states)
         self.after = page[-1][0]
         return True
 
     def _index_blobs(self, tx: Tx, key_bytes: bytes, merge: RowMerge) -> None:
-        """Index the row's blobs again. Compaction lets go of a replaced one, which a purge can make current."""
-        current = {blob_of(found) for found in map(reference_in, merge.values.values()) if found is not None}
+        """Register the blobs of the row's current values as needed again.
+
+        Compaction drops the reference to an overwritten blob, but a purge of the later write makes that blob current.
+        """
+        current = {
+            blob_of(reference) for reference in map(reference_in, merge.values.values()) if reference is not None
+        }
         if not current:
             return
         for position, event in event_log.of_row(tx, self._destination.no, key_bytes, annotations=True):
@@ -172,14 +180,14 @@ class Rebuild:
         return frozen_state(state, max(self._entry.horizon, self._former_horizon), self._context.membership)
 
     def _with_kept_state(self, tx: Tx, state: RowState | None, from_log: RowMerge) -> RowMerge:
-        """Merge the state computed from the log into the kept part of the stored state."""
+        """Merge the state computed from the log with the part of the stored `state` whose events may be evicted."""
         merge = RowMerge(None if state is None else self._kept_state(tx, state))
-        found = from_log.state
-        if found.tombstone is not None:
-            merge.delete(found.tombstone)
-        if found.upsert is not None:
-            merge.upsert(found.upsert, {})
-        for name, rank in found.columns.items():
+        logged = from_log.state
+        if logged.tombstone is not None:
+            merge.delete(logged.tombstone)
+        if logged.upsert is not None:
+            merge.upsert(logged.upsert, {})
+        for name, rank in logged.columns.items():
             merge.upsert(rank, {name: from_log.values[name]})
         return merge
 

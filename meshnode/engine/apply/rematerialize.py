@@ -90,7 +90,7 @@ class Rematerializer:
         ]
 
     def shown(self, key: Sequence[Any]) -> Shown | None:
-        """Read a row, or return None if it is missing. A default that cannot be evaluated matches no value."""
+        """Return each column's (value, whether it equals the default), or None if the row is missing."""
         shown: dict[str, tuple[Any, bool]] = {}
         for part, select in zip(self._parts, self._selects, strict=True):
             try:
@@ -98,6 +98,7 @@ class Rematerializer:
             except self._context.env.sqlite.Error as error:
                 if not is_row_level(error):
                     raise
+                # A default expression failed. Read again without comparing, so no value counts as a default.
                 found = self._tx.execute(self._select([(column, False) for column in part]), key).fetchone()
             if found is None:
                 return None
@@ -149,7 +150,10 @@ class Rematerializer:
         return len(writes)
 
     def _save_states(self, updates: Sequence[RowUpdate], reasons: Mapping[bytes, str | None]) -> None:
-        """Store the states that changed. A row with neither a write nor a delete left has no state."""
+        """Store the states that changed. A row with neither a write nor a delete left has no state.
+
+        `reasons` has the rows that were just written, by key, with why each is now withheld, or None if it is visible.
+        """
         removed, changed = [], []
         for update in updates:
             reason = reasons.get(update.key_bytes, update.reason)
@@ -164,7 +168,10 @@ class Rematerializer:
     # --- Comparison
 
     def _row_to_write(self, update: RowUpdate, shown: Shown | None) -> RowMerge | None:
-        """Return the full row to write, or None if the table already matches."""
+        """Return the full row to write, or None if the table already matches.
+
+        Values come from `update`, or else from the table. The log supplies those that are missing or suspect there.
+        """
         after = update.after
         if not after.exists:  # delete it if the table has it, or it is marked as withheld
             return self._as_full_write(update, {}) if shown is not None or update.reason is not None else None
@@ -181,7 +188,7 @@ class Rematerializer:
                 from_log[name] = rank
             elif shown is not None:
                 value = shown[name][0]
-                unreadable = isinstance(value, UnreadableText)
+                unreadable = isinstance(value, UnreadableText)  # not valid UTF-8
                 values[name] = bytes(value) if unreadable else value
                 if above_horizon and (unreadable or self._is_suspect(shown, name)):
                     from_log[name] = rank
@@ -197,7 +204,10 @@ class Rematerializer:
         return merge
 
     def _null_lost_columns(self, update: RowUpdate, merge: RowMerge) -> tuple[str, ...]:
-        """Set columns whose winning event is gone to NULL, and return their names."""
+        """Fill in NULL for each written column that has no value in `merge`, because its winning event is gone.
+
+        Return the names of those that the table has.
+        """
         lost = tuple(name for name in update.after.columns if name in self._table.columns and name not in merge.values)
         merge.values = {**dict.fromkeys(update.after.columns), **merge.values}
         return lost
@@ -207,19 +217,20 @@ class Rematerializer:
         if self._anew:
             return False
         after = update.after
-        before = update.before.columns if update.before is not None else {}
+        ranks_before = update.before.columns if update.before is not None else {}
         suspects: dict[str, Rank] = {}
         for name, column in self._table.columns.items():
             value, is_default = shown[name]
             rank = after.columns.get(name)
             if rank is None:  # no event fills the cell, so it must not keep the value of one that did
                 if column.shows_default and after.tombstone is None:
-                    fits = is_default or name not in before
+                    # A NOT NULL column that was never written or cleared by a delete holds its default.
+                    fits = is_default or name not in ranks_before
                 else:  # keep a value that the application put in a column with no events
-                    fits = value is None or not (is_default or name in before)
+                    fits = value is None or not (is_default or name in ranks_before)
                 if not fits:
                     return False
-            elif rank != before.get(name):
+            elif rank != ranks_before.get(name):
                 return False
             elif self._is_suspect(shown, name) and hlc_of_rank(rank) >= self._entry.horizon:
                 suspects[name] = rank
@@ -245,6 +256,7 @@ class Rematerializer:
         is_visible = write.reason is None and update.after.exists
         if not is_visible and not was_visible:
             return None
+        # The entry names an author and a time. If a purge left the row no event, use the purged write's.
         rank = update.after.upsert or update.after.tombstone or (update.before and update.before.upsert) or b""
         old = _previous_values(update, shown, self._table) if was_visible and shown is not None else {}
         change = RowEffect(
@@ -281,7 +293,10 @@ class Rematerializer:
     def _with_columns(
         self, change: RowEffect, update: RowUpdate, write: MergedRow, before: RowState, shown: Shown
     ) -> RowEffect:
-        """Complete a change with the columns that differ from `shown` or no longer have a value."""
+        """Complete a change with the columns that differ from `shown` or no longer have a value.
+
+        A column without a value is *cleared* if the row was ever deleted, and otherwise *unmaterialized*.
+        """
         known = self._table.columns
         values = {
             name: value
@@ -303,8 +318,8 @@ class Rematerializer:
 
 def _previous_values(update: RowUpdate, shown: Shown, table: ReplicatedTable) -> dict[str, Any]:
     """Return the values that events had given a row before it was rewritten, for the change feed."""
-    held = NOTHING if update.before is None else written_columns(update.before, table)
-    return old_values(((name, value) for name, (value, _) in shown.items()), held)
+    written = NOTHING if update.before is None else written_columns(update.before, table)
+    return old_values(((name, value) for name, (value, _) in shown.items()), written)
 
 
 def _shown_sql(column: Column, *, compared: bool) -> str:

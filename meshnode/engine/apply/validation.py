@@ -90,27 +90,27 @@ class EventValidator:
     def judge(self, event: Event, signer: Signer, target: Target) -> ValidationResult:
         """Return the verdict for one verified event."""
         reason = self._membership.judge(event.site, event.hlc)
-        if reason is not None:
+        if reason is not None:  # the signer was not allowed to write at that time
             return ValidationResult(Verdict.DROPPED, reason)
         if not signer.own and beyond_skew(event.hlc.physical, self.now_ms):
             return REJECTED_SKEW
         if event.hlc.physical < target.oldest_ms:
             return SCOPE
         entry = target.entry
-        if entry.reserved:
+        if entry.reserved:  # the table's name may not be replicated
             return RESERVED_NAME
         key = event.key
         if not key:
             return EMPTY_KEY
-        if not may_sign(event.site, key):
+        if not may_sign(event.site, key):  # the key names another device as the row's only writer
             return WRONG_ORIGIN
         if entry.forgotten and entry.no is not None and self._is_forgotten(entry.no, event.key_bytes, key):
             return FORGOTTEN
         if self.is_known(event, signer):
             return DUPLICATE
-        if event.hlc < entry.horizon:
+        if event.hlc < entry.horizon:  # the table's history before the horizon is frozen
             return BELOW_HORIZON
-        if target.destination is None:
+        if target.destination is None:  # the table is missing or unusable here
             return HELD if self._may_hold(event, signer, target) else REJECTED_QUOTA
         return APPLIED if target.destination.resolves(key) else UNRESOLVED_KEY
 
@@ -151,19 +151,23 @@ class EventValidator:
             return False
         if event.event_id in signer.appended.get(event.hlc, ()):
             return True
+        # The log is known to have no event in this range.
         if signer.empty_range[0] <= event.hlc < signer.empty_range[1]:
             return False
         return any(data == event.data for _, data in event_log.find(self._tx, signer.no, event.hlc, event.event_id))
 
     def _is_forgotten(self, table_no: int, key_bytes: bytes, key: Mapping[str, KeyValue]) -> bool:
-        """Return whether the row was forgotten, by itself or for every origin."""
+        """Return whether the user has erased the row with `forget`.
+
+        If the key includes the *origin*, the device that owns the row, it may have been erased for all origins at once.
+        """
         return held.is_forgotten(self._tx, table_no, key_bytes) or (
             ORIGIN in key and held.is_forgotten(self._tx, table_no, cbor.encode(without_origin(key)))
         )
 
     def _may_hold(self, event: Event, signer: Signer, target: Target) -> bool:
         """Return whether an event for a missing table fits in its author's quotas of bytes and of unknown tables."""
-        if signer.held_bytes < 0:
+        if signer.held_bytes < 0:  # not looked up yet in this batch
             signer.held_bytes = held.held_bytes(self._tx, signer.no)
         fits = signer.held_bytes + len(event.data) <= HELD_BYTES_PER_SITE
         return fits and self._watermarks.may_track(signer, target)

@@ -80,6 +80,7 @@ class WatermarkTracker:
         if raises_watermark:
             group.reach(max(clocks))
             if not signer.own:
+                # Remember how far the author itself has sent this table. `write` stores it.
                 self._streamed[group.table_no] = target.entry, signer.site, max(clocks)
 
     def _is_complete(self, signer: Signer, target: Target) -> bool:
@@ -94,7 +95,7 @@ class WatermarkTracker:
     def reject(self, signer: Signer, target: Target, hlc: Hlc) -> None:
         """Keep the watermark below a rejected event, which the peer will resend."""
         group = self.track(signer, target)
-        if group is None:
+        if group is None:  # the author is over its limit of unknown tables
             signer.untracked = self._untracked[signer.no] = signer.untracked or Group(signer.no, UNTRACKED)
             signer.untracked.reject(hlc)
             return
@@ -138,10 +139,11 @@ class WatermarkTracker:
                 changed.append(group)
         if changed:
             watermarks.save(self._tx, changed)
+        # Deletes that came straight from their author came with the deleted rows' last values.
         for entry, site, hlc in self._streamed.values():
             deleted_values.note_sent_by_deleter(self._tx, entry, site, hlc)
         for group in untracked:
-            if not group.has_rejections:
+            if not group.has_rejections:  # they had stalled the site's groups that have no watermark yet
                 watermarks.advance_site(self._tx, group.site_no)
 
     @staticmethod

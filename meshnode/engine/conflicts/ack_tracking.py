@@ -42,7 +42,7 @@ def record_acks(
     the recorded ranges. This fills in the history from before recording began or was reset.
     """
     if all(row.items.kind not in _EVIDENCE_FRAMES for row, _ in settled):
-        return []
+        return []  # frames such as offers and records deliver none of our events
     now_ms = context.env.wall_ms()
     recorded_from, recorded_to = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
     ranges: list[AckRange] = []
@@ -53,6 +53,7 @@ def record_acks(
             ranges.append(AckRange(recorded_to + 1, row.cursor_after, frame_hlc, ORDERED))
             recorded_to = row.cursor_after
         elif row.items.kind in outbound_stream.OVERTAKING and row.items.positions:
+            # The frame was sent ahead of the backlog, so the contiguous ranges do not grow.
             ranges.append(AckRange(row.items.positions[0], row.items.positions[-1], frame_hlc, LIVE))
         elif row.items.kind == outbound_stream.STATE_SENT and (state_to := _state_sent_to(tx, stream)) > recorded_to:
             # One range for all the current rows of a catch-up, since those of its single frames get pruned.
@@ -86,6 +87,7 @@ def _ack_clock(ack: Settlement, now_ms: int) -> Hlc | None:
 def _resent_ranges(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
     """Return ranges for the resent events that no earlier ack covered."""
     known = ack_history.of_peer(tx, stream.no)
+    # A range has no clock if the peer refused part of its frame. A SENT range dates from before a stream restart.
     unacked = [each for each in known if each.hlc is None and each.kind != SENT]
     rejected = set(ack.rejected)
     return [

@@ -46,7 +46,7 @@ class Concurrency:
         self._blobs_since: dict[bytes, int | None] = {}
 
     def have_ancestry(self, one: Rank, other: Rank) -> bool:
-        """Return whether two events say how they relate, so that nothing need be inferred."""
+        """Return whether both events record which writes their authors had seen, so that nothing need be inferred."""
         return self._periods.start(one) is not None and self._periods.start(other) is not None
 
     @cached_property
@@ -69,12 +69,12 @@ class Concurrency:
         If ours predates `identity renew` or may come from another copy of this site, its earlier recipients are
         unknown.
         """
-        if position is None:
+        if position is None:  # our event is no longer in the log
             return Relation.UNKNOWN
         site, hlc = theirs[SITE_OF_RANK], hlc_of_rank(theirs)
-        number = self._context.sites.find(self._tx, site)
+        their_no = self._context.sites.find(self._tx, site)
         # The peer's acks prove nothing about a table that it does not receive.
-        ranges = [] if number is None or not self._receives_table(entry, site) else self._ack_ranges(number)
+        ranges = [] if their_no is None or not self._receives_table(entry, site) else self._ack_ranges(their_no)
         acked_at = acked_by(ranges, position)
         if acked_at is not None and hlc > acked_at:
             return Relation.SEQUENTIAL
@@ -82,11 +82,11 @@ class Concurrency:
             return Relation.UNKNOWN
         # A reissued event is dated before acks that really preceded it (profile §16).
         reissued = any(hlc.physical <= void.issued.physical for void in self._context.membership.voids.get(site, ()))
-        first = None if reissued else first_acked(ranges, position)
-        if first is None:  # no ack dates its arrival, so it must not have left this device
+        first_ack = None if reissued else first_acked(ranges, position)
+        if first_ack is None:  # no ack dates its arrival, so it must not have left this device
             concurrent = not self._may_be_sent(position, None)
         else:  # they wrote before acknowledging it, and no other peer can have relayed it sooner
-            concurrent = not self._may_be_sent(position, number) and hlc <= first
+            concurrent = not self._may_be_sent(position, their_no) and hlc <= first_ack
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 
     def may_ignore_blobs(self, theirs: Rank) -> bool:
@@ -100,6 +100,7 @@ class Concurrency:
         if site not in self._blobs_since:
             number = self._context.sites.find(self._tx, site)
             self._blobs_since[site] = None if number is None else holders.supported_since(self._tx, number)
+        # When the author gained blob support: 0 if it still lacks it, None if it has never connected.
         since = self._blobs_since[site]
         return not since or hlc_of_rank(theirs).physical <= since
 
@@ -134,8 +135,8 @@ class Concurrency:
                 self._scopes[site] = peers.scope_of(self._tx, site)
             except CorruptStateError:  # the scope is stored again at the next connection
                 return False
-        whole = self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
-        return whole and self._scopes[site].contains(entry.schema, entry.name)
+        sends_all_history = self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
+        return sends_all_history and self._scopes[site].contains(entry.schema, entry.name)
 
     def _ack_ranges(self, number: int) -> list[AckRange]:
         if number not in self._ranges:

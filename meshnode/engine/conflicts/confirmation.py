@@ -36,16 +36,18 @@ def confirm_possible(context: Context, tx: Tx, stream: Stream, acked: Sequence[A
 def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
     """Withdraw the possible conflicts that acks show to be sequential, and confirm the concurrent ones."""
     evidence = Concurrency(context, tx)
-    for each in found:
-        entry = context.tables.numbered(tx, each.table_no)
-        relation = evidence.relation_to_later(entry, each.ours.rank, each.position, each.theirs.rank)
-        # A release without blobs acknowledges a large value, but never shows it. A value that the conflict
-        # has not `kept` may be such a one.
-        unseen = evidence.may_ignore_blobs(each.theirs.rank) and (not each.ours.kept or has_reference(each.ours.value))
-        if relation is Relation.SEQUENTIAL and not unseen:
-            conflict_store.end(tx, each, Status.WITHDRAWN, SEQUENTIAL)
+    for conflict in found:
+        entry = context.tables.numbered(tx, conflict.table_no)
+        relation = evidence.relation_to_later(entry, conflict.ours.rank, conflict.position, conflict.theirs.rank)
+        # A release without blobs acknowledges a large value, but never shows it. If our value was not
+        # stored with the conflict (`kept`), it may have been large.
+        may_be_unseen = evidence.may_ignore_blobs(conflict.theirs.rank) and (
+            not conflict.ours.kept or has_reference(conflict.ours.value)
+        )
+        if relation is Relation.SEQUENTIAL and not may_be_unseen:
+            conflict_store.end(tx, conflict, Status.WITHDRAWN, SEQUENTIAL)
         elif relation is Relation.CONCURRENT:
-            conflict_store.mark_certain(tx, each.id)
+            conflict_store.mark_certain(tx, conflict.id)
 
 
 def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:

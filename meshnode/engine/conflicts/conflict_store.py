@@ -132,12 +132,12 @@ def derived(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
 
 
 def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
-    """Stop watching a conflict. An acknowledged one keeps its status, and an unlisted one is deleted."""
+    """Stop watching a conflict and give it `status`, unless the user has acknowledged it. Delete an unlisted one."""
     if conflict.status is Status.UNLISTED:
         tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (conflict.id,))
         return
-    kept = conflict.status if conflict.status is Status.ACKNOWLEDGED else status
-    _change(tx, conflict.id, "status = ?, reason = ?, watched = 0", kept.value, reason)
+    final_status = conflict.status if conflict.status is Status.ACKNOWLEDGED else status
+    _change(tx, conflict.id, "status = ?, reason = ?, watched = 0", final_status.value, reason)
 
 
 def acknowledge(tx: Tx, conflict_id: bytes) -> None:
@@ -188,7 +188,7 @@ def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
 
 
 def find_by_prefix(tx: Queryable, text: str) -> list[Conflict]:
-    """Return up to two conflicts whose hexadecimal IDs start with `text`."""
+    """Return the listed conflicts whose hexadecimal IDs start with `text`; at most two, which shows an ambiguity."""
     lowest = bytes.fromhex(text if len(text) % 2 == 0 else text + "0")
     return [
         each
@@ -199,12 +199,12 @@ def find_by_prefix(tx: Queryable, text: str) -> list[Conflict]:
 
 def page(tx: Queryable, *, table_no: int | None, everything: bool, limit: int) -> list[Conflict]:
     """Return the latest conflicts, newest first. Closed ones are included only with `everything`."""
-    wanted = ["status <> 'agreed'" if everything else "status = 'open'"]
+    conditions = ["status <> 'agreed'" if everything else "status = 'open'"]
     values = list[Any]()
     if table_no is not None:
-        wanted.append("table_no = ?")
+        conditions.append("table_no = ?")
         values.append(table_no)
-    return _select(tx, f"{' AND '.join(wanted)} ORDER BY no DESC LIMIT ?", *values, limit)
+    return _select(tx, f"{' AND '.join(conditions)} ORDER BY no DESC LIMIT ?", *values, limit)
 
 
 def changed_after(tx: Queryable, change: int, limit: int) -> list[Conflict]:
@@ -225,7 +225,7 @@ def count_open(tx: Queryable) -> tuple[int, int]:
 
 
 def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
-    """Return the inferred conflicts that involve any of these sites."""
+    """Return the watched, inferred conflicts that involve any of these sites."""
     wanted = frozenset(sites)
     found = _select(tx, "watched = 1 AND NOT derived")
     return [each for each in found if each.ours.site in wanted or each.theirs.site in wanted]
@@ -238,18 +238,18 @@ def remove_row(tx: Tx, table_no: int, key_bytes: bytes) -> None:
 
 def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
     """Make a table's conflicts refer to a column by its new name. A conflict's ID depends on that name."""
-    for each in _select(tx, "table_no = ? AND (column_name = ? OR column_name IS NULL)", entry.no, old):
-        ours, theirs = _with_column_renamed(each.ours, old, new), _with_column_renamed(each.theirs, old, new)
-        if each.column is None and (ours, theirs) == (each.ours, each.theirs) and old not in each.cells:
+    for conflict in _select(tx, "table_no = ? AND (column_name = ? OR column_name IS NULL)", entry.no, old):
+        ours, theirs = _with_column_renamed(conflict.ours, old, new), _with_column_renamed(conflict.theirs, old, new)
+        if conflict.column is None and (ours, theirs) == (conflict.ours, conflict.theirs) and old not in conflict.cells:
             continue  # a conflict with a delete, in which this column plays no part
-        column = None if each.column is None else new
-        ranks = each.identifying_ranks(entry) or (ours.rank, theirs.rank)
-        new_id = derive_id(entry.schema, entry.name, each.key_bytes, column, *ranks)
-        cells = _packed_cells(with_current_names(each.cells, {old: new}))
+        column = None if conflict.column is None else new
+        ranks = conflict.identifying_ranks(entry) or (ours.rank, theirs.rank)
+        new_id = derive_id(entry.schema, entry.name, conflict.key_bytes, column, *ranks)
+        cells = _packed_cells(with_current_names(conflict.cells, {old: new}))
         tx.execute(
             "UPDATE OR REPLACE meshnode_conflicts SET id = ?, column_name = ?, our_value = ?, their_value = ?,"
             " cells = ?, change = ? WHERE id = ?",
-            (new_id, column, _packed(ours), _packed(theirs), cells, _next_change(tx), each.id),
+            (new_id, column, _packed(ours), _packed(theirs), cells, _next_change(tx), conflict.id),
         )
 
 
@@ -359,7 +359,7 @@ def _packed_cells(cells: Mapping[str, Rank]) -> bytes | None:
 
 
 def _packed(side: Side) -> bytes | None:
-    """Encode a side's value, or return None if the ledger does not keep it."""
+    """Encode a side's value. Return None if it is too large for the ledger, or is already unavailable."""
     if side.has_large_value:
         return None
     packed = cbor.encode(cast("cbor.Value", side.value))

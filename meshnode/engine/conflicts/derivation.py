@@ -5,6 +5,9 @@ is a write that no other includes. Without ancestry, conflicts are *inferred* fr
 
 Conflicts are a function of a row's events. The ledger only indexes them, and adds this device's acknowledgements.
 
+An author's *period* is an announced span of time in which each of its writes includes its earlier ones by default. An
+event outside any period has no ancestry. A *clash* is a conflict as computed from the heads, before it is stored.
+
 A row's state names the winner of each cell. If its conflicts depend on other events too, such as a write that lost, the
 ranks of those are saved in `row_heads`. Most rows have none saved.
 
@@ -55,7 +58,10 @@ def id_of(entry: TableEntry, key: bytes, clash: Clash) -> bytes:
 
 
 def claimed_column(table: ReplicatedTable, conflict: Conflict) -> str:
-    """Return the column in which a resolution names an inferred conflict. Two events may conflict in several."""
+    """Return the column whose claim must include both sides to resolve an inferred conflict.
+
+    That is the column's current name, or KEY_ONLY for a conflict with a delete.
+    """
     return KEY_ONLY if conflict.column is None else table.aliases.get(conflict.column, conflict.column)
 
 
@@ -155,6 +161,7 @@ class Derivation:
                 winners[name] = later
                 if current == checked_winner:
                     continue
+                # Claims are by column. The key None holds the default for all other columns.
                 claims = self._reader.claims(later, ancestry_cells[later]) if later in ancestry_cells else None
                 if claims is None or later == tombstone or self._omits_own_write(later, claims):
                     return False  # these two events alone cannot settle it
@@ -167,7 +174,10 @@ class Derivation:
         return True
 
     def _omits_own_write(self, rank: Rank, claims: Claims) -> bool:
-        """Return whether a write leaves out one of its author's, which may have yet to arrive."""
+        """Return whether a write's claims depart from the default of including its author's whole period.
+
+        An earlier write of that author may then conflict with it, even one that has yet to arrive.
+        """
         start = self._periods.start(rank)
         return any(claim.own_after != start for claim in claims.values())
 
@@ -177,7 +187,8 @@ class Derivation:
         """Compute a row's conflicts and store all that follows. Without `new` events, read its whole history."""
         accepted = [(each.rank, each.columns and self._table.accepted(each.columns)) for each in new]
         state = merge_events(before.copy(), accepted).state
-        # The state names no winner for a column that the table lacks, and an annotation may change what a delete means.
+        # The winners and saved ranks suffice only for upserts of known columns. The state has no winner for other
+        # columns, and a delete's ancestry travels in a separate event.
         are_upserts = new and all(each.columns and each.columns.keys() <= self._table.columns.keys() for each in new)
         try:
             heads = (
@@ -196,28 +207,34 @@ class Derivation:
     def _end_inferred(self, key: bytes, heads: RowHeads) -> None:
         """End the row's inferred conflicts that a device has resolved, as shown by a head that includes both sides."""
         if (self._table.no, hash(key)) not in self._context.cache(WatchedRows).rows(self._tx):
-            return
-        for each in conflict_store.watched(self._tx, self._table.no, key):
-            column = claimed_column(self._table, each)
-            sides = (each.ours.rank, each.theirs.rank)
+            return  # the row has no inferred conflict that could end
+        for conflict in conflict_store.watched(self._tx, self._table.no, key):
+            column = claimed_column(self._table, conflict)
+            sides = (conflict.ours.rank, conflict.theirs.rank)
             claims = filter(None, (write.claim(column) for write in heads.heads(column)))
             is_resolved = any(all(rank in claim.others for rank in sides) for claim in claims)
+            # If both sides have ancestry, the conflict is derived, and `_update_ledger` ends it.
             if is_resolved and any(self._periods.start(rank) is None for rank in sides):
-                conflict_store.end(self._tx, each, *self._closing_status)
+                conflict_store.end(self._tx, conflict, *self._closing_status)
 
     def _queue_for_merging(self, key: bytes, heads: RowHeads, clashes: Sequence[Clash]) -> None:
         """Queue a row if a merge rule has work to do in it, and otherwise take it off the queue."""
-        context, merged = self._context, self._table.merged_columns
-        if any(each.column in merged for each in clashes) or heads.revived_by_write_backs():
+        context, rule_columns = self._context, self._table.merged_columns
+        # If writing a merged value has brought back a deleted row, the row must be deleted again.
+        if any(each.column in rule_columns for each in clashes) or heads.revived_by_write_backs():
             merge_queue.add(self._tx, self._table.no, key, context.env.wall_ms(), context.next_position)
             context.pending.merges += 1
-        elif merged:
+        elif rule_columns:
             merge_queue.remove(self._tx, self._table.no, key)
 
     def _save_ranks(
         self, key: bytes, state: RowState, saved_ranks: set[Rank] | None, heads: RowHeads, clashes: Sequence[Clash]
     ) -> None:
-        """Save the events that the row needs besides its winners. Even an empty list rules out the fast paths."""
+        """Save the ranks that the row's conflicts depend on, besides its winners.
+
+        Even an empty list makes later events take the full derivation. It is saved if the winners alone would mislead:
+        a cell's heads are not just its winner, or a write excludes an earlier one by its own author.
+        """
         needed = heads.needed(clashes)
         non_winners = sorted(needed - state.ranks())
         if len(non_winners) > HEADS_PER_ROW:
@@ -248,7 +265,7 @@ class Derivation:
             elif _events_of(known) != _events_of(conflict):
                 conflict_store.put(tx, replace(conflict, status=known.status, recorded_ms=known.recorded_ms))
             elif any(clash.column in (None, *(each.columns or ())) for each in new):
-                conflict_store.mark_changed(tx, known.id)
+                conflict_store.mark_changed(tx, known.id)  # the same conflict, but subscribers must see the new write
         if stored:
             self._end_derived(key, stored.values(), new)
 
@@ -277,6 +294,7 @@ class Derivation:
         context = self._context
         column, rival = clash.column, clash.rival
         if column is None:  # writes against a delete
+            # KEY_ONLY stands for a write that set no column.
             heads = {name: each for name, each in clash.heads.items() if name != KEY_ONLY}
             values = {name: each.cells[name] for name, each in heads.items()}
             ours = Side(clash.rank, values, cells={name: each.rank for name, each in heads.items()})

@@ -64,7 +64,7 @@ class ConflictDetector:
         if (table_no, hash(key_bytes)) in self._watched.rows(self._tx):
             return True
         if self._local or not _has_rank_of(before, self._own):
-            return False
+            return False  # a new conflict needs a remote event, and a write of ours in the row
         ranks = before.ranks().union(dict(ranked))
         return None in map(self._periods.start, ranks)  # an event without a period has no ancestry
 
@@ -73,7 +73,7 @@ class ConflictDetector:
         return periods(self._context, self._tx)
 
     def add(self, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied) -> None:
-        """Queue a row with its previous state and its events in arrival order."""
+        """Queue a row with its previous state and its events in arrival order, unless its table is not replicated."""
         if entry.table_class is not TableClass.PRIVATE:
             self._rows.append((entry, key_bytes, before, applied))
 
@@ -102,10 +102,19 @@ class ConflictDetector:
         assert entry.no is not None
         is_watched = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         watched = conflict_store.watched(self._tx, entry.no, key_bytes) if is_watched else []
-        known = [each for each in watched if not each.derived]
+        inferred = [each for each in watched if not each.derived]
+        # An application that writes SQL to an adopted file sees only a conflict's winner.
         may_be_sql = entry.no in self._context.adopted and not self._from_api
         row = RowConflicts(
-            self._context, self._tx, entry, key_bytes, before, known, evidence, local=self._local, may_be_sql=may_be_sql
+            self._context,
+            self._tx,
+            entry,
+            key_bytes,
+            before,
+            inferred,
+            evidence,
+            local=self._local,
+            may_be_sql=may_be_sql,
         )
         for rank, columns in applied:
             row.add_event(rank, columns)
@@ -125,17 +134,20 @@ class ConflictDetector:
     def _store(self, entry: TableEntry, key_bytes: bytes, found: DetectedConflict) -> None:
         """Add a conflict to the ledger and watch its row, unless it is known or over the batch's limit."""
         assert entry.no is not None
-        number = self._context.sites.number(self._tx, found.theirs.site)
-        if self._is_over_limit(number, found):
+        their_no = self._context.sites.number(self._tx, found.theirs.site)
+        if self._is_over_limit(their_no, found):
             return
-        if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, number, found)):
+        if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, their_no, found)):
             self._agreed += found.agreed
-            self._recorded[number] = self._recorded.get(number, 0) + 1
+            self._recorded[their_no] = self._recorded.get(their_no, 0) + 1
             self._watched.rows(self._tx).add((entry.no, hash(key_bytes)))
 
     def _is_over_limit(self, number: int, found: DetectedConflict) -> bool:
-        """Return whether the batch has reached its limit. A member could otherwise create unlimited conflicts."""
-        if found.agreed:
+        """Return whether the batch has reached its limit for site `number`. If so, count an open conflict as dropped.
+
+        A member could otherwise create unlimited conflicts.
+        """
+        if found.agreed:  # pairs with equal values are never listed, and have their own limit
             return self._agreed >= AGREED_PER_BATCH
         if self._recorded.get(number, 0) < CONFLICTS_PER_SITE:
             return False
@@ -149,13 +161,14 @@ class ConflictDetector:
     def _conflict(
         self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: DetectedConflict
     ) -> Conflict:
+        """Build the ledger's record of a detected conflict. `number` is the other author's site number."""
         pair: tuple[Rank, Rank] = found.ours.rank, found.theirs.rank
         if found.agreed:  # equal values are only watched, in case the other author's next write differs
             status = Status.UNLISTED
         elif found.closed_reason is None:
             status = Status.OPEN
         else:
-            status = Status.RESOLVED
+            status = Status.RESOLVED  # a later event of the same batch has closed it
         return Conflict(
             conflict_id(entry.schema, entry.name, key_bytes, found.column, *pair),
             table_no,

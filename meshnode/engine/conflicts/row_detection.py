@@ -97,7 +97,7 @@ class RowConflicts:
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
     def add_event(self, rank: Rank, columns: Columns | None) -> None:
-        """Check the next event against the row, then merge it in."""
+        """Check the next event against the row, then merge it in. `columns` is None for a delete."""
         open_before = self._affected_pairs(columns)
         if rank[SITE_OF_RANK] != self._own:
             self._detect(rank, columns)
@@ -113,22 +113,22 @@ class RowConflicts:
     def _detect(self, rank: Rank, columns: Columns | None) -> None:
         """Compare a remote event with the cells, or the delete, that this device's writes have won in the row."""
         state = self._merge.state
-        own = {name: our_rank for name, our_rank in state.columns.items() if our_rank[SITE_OF_RANK] == self._own}
+        our_cells = {name: our_rank for name, our_rank in state.columns.items() if our_rank[SITE_OF_RANK] == self._own}
         if columns is None:
-            self._detect_delete(own, rank)
+            self._detect_delete(our_cells, rank)
             return
-        ours = {name: our_rank for name, our_rank in own.items() if name in columns}
+        overlapping = {name: our_rank for name, our_rank in our_cells.items() if name in columns}
         tombstone = state.tombstone
         if tombstone is not None and tombstone[SITE_OF_RANK] == self._own:
             # Cells that we wrote after the delete are compared below. The others lose to the delete itself.
-            lost_to_delete = rank < tombstone and len(ours) < len(columns)
+            lost_to_delete = rank < tombstone and len(overlapping) < len(columns)
             if lost_to_delete or not state.exists:
                 self._compare_with_delete(tombstone, {}, Side(rank, dict(columns)))
-        if ours:
-            self._compare_columns(ours, rank, columns)
+        if overlapping:
+            self._compare_columns(overlapping, rank, columns)
 
     def _detect_delete(self, own: Mapping[str, Rank], rank: Rank) -> None:
-        """Compare a remote delete with our newest write to the row."""
+        """Compare the remote delete `rank` with our newest write. `own` has the ranks of the cells that we have won."""
         upsert = self._merge.state.upsert
         ranks = list(own.values())
         if upsert is not None and upsert[SITE_OF_RANK] == self._own:  # it may have set no column
@@ -141,7 +141,7 @@ class RowConflicts:
 
         Either side may be the delete. If ours is the write, `own` has the rank of each cell that we have won.
         """
-        relation, position = self._relation(our_rank, theirs.rank)
+        relation, position = self._relation(our_rank, theirs.rank)  # both None if they cannot conflict
         may_ignore_blobs = self._evidence.may_ignore_blobs(theirs.rank)
         values = lookup_values(self._tx, self._context.sites, own) if relation is not None or may_ignore_blobs else {}
         # A release without blobs may have deleted the row without ever showing our value.
@@ -153,6 +153,7 @@ class RowConflicts:
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
         """Record a conflict for each of our cells that the author of an incoming event may not have seen."""
+        # Each is (relation, our log position), with a None if the events cannot conflict or ours has left the log.
         relations = {our_rank: self._relation(our_rank, rank) for our_rank in set(ours.values())}
         may_ignore_blobs = self._evidence.may_ignore_blobs(rank)
         candidates = {
@@ -170,9 +171,9 @@ class RowConflicts:
                 self._record_unless_history(DetectedConflict(name, mine, position, theirs, relation, agreed))
 
     def _record_unless_history(self, found: DetectedConflict) -> None:
-        """Record a conflict, unless `derivation` covers it, or their write had been replaced before it arrived."""
+        """Record a conflict, unless their write had been replaced before it arrived."""
         if self._evidence.have_ancestry(found.ours.rank, found.theirs.rank):
-            return
+            return  # `derivation.py` finds this conflict
         if found.theirs.rank > found.ours.rank or not self._was_replaced(found):
             self._record(found)
 
@@ -182,15 +183,17 @@ class RowConflicts:
         If a catch-up sent current rows ahead of their history, any remote write that we had when we wrote counts too.
         """
         theirs = found.theirs
-        arrived = self._evidence.position(theirs.rank)
-        if arrived is None or self._entry.no is None:
+        their_position = self._evidence.position(theirs.rank)
+        if their_position is None or self._entry.no is None:
             return False
         if found.column is not None:
             unreplaced = {found.column}
         else:
             unreplaced = set(theirs.value) if isinstance(theirs.value, dict) else set()
         is_delete = found.column is None and not theirs.is_write  # only another delete replaces it
-        for position, event in event_log.later_of_row(self._tx, self._entry.no, self._key_bytes, theirs.rank, arrived):
+        for position, event in event_log.later_of_row(
+            self._tx, self._entry.no, self._key_bytes, theirs.rank, their_position
+        ):
             if event.site == self._own:
                 continue
             if event.site == theirs.site or (position < found.position and self._evidence.lacks_history):
@@ -216,7 +219,7 @@ class RowConflicts:
         """Close or replace a watched conflict if this event supersedes it."""
         site = rank[SITE_OF_RANK]
         if site == self._own:
-            if self._local:
+            if self._local:  # otherwise a peer has returned an old event of ours, which decides nothing
                 self._close_if_seen(pair, columns, WRITTEN_HERE)
             return
         if site == pair.theirs.site and rank <= pair.theirs.rank:  # an earlier write of theirs, which has arrived late
@@ -233,7 +236,11 @@ class RowConflicts:
             self._replace_their_side(pair, rank, columns, relation)
 
     def _close_if_seen(self, pair: _Pair, columns: Columns | None, reason: str) -> None:
-        """Close a conflict after a write from a store that had both sides, unless that would drop an unseen value."""
+        """Close a conflict after a write by a device that had both sides.
+
+        It stays open if the write may come from an application, which saw only the winner, and does not restore the
+        loser.
+        """
         stored = pair.stored
         is_open = stored.status is Status.OPEN if isinstance(stored, Conflict) else not stored.agreed
         saw_only_winner = self._may_be_sql and is_open
@@ -245,7 +252,7 @@ class RowConflicts:
     def _restores_loser(self, pair: _Pair, columns: Columns) -> bool:
         """Return whether a write sets the conflict's losing values again, so that closing it loses nothing."""
         loser = min(pair.ours, pair.theirs, key=lambda side: side.rank)
-        if not loser.kept:
+        if not loser.kept:  # the ledger lacks the value, so try the log
             loser = lookup_side(self._tx, self._context.sites, loser, pair.column)
         cells = loser.value if pair.column is None else {pair.column: loser.value}
         if not isinstance(cells, dict):
@@ -256,16 +263,16 @@ class RowConflicts:
     def _replace_their_side(self, pair: _Pair, rank: Rank, columns: Columns | None, relation: Relation) -> None:
         """Replace a conflict after the other author wrote again without having seen our event."""
         column, ours = pair.column, pair.ours
-        if column is None and columns is not None and ours.is_write:
+        if column is None and columns is not None and ours.is_write:  # they had deleted the row, and now write it again
             self._write_after_delete(pair, rank, columns, relation)
             return
         value: WrittenValue = None
         if columns is not None:
             value = dict(columns) if column is None else columns[column]
         elif column is not None:  # a delete turns it into a conflict on the row
-            on_row = next((each for each in self._pairs.get(None, ()) if each.theirs.rank == rank), None)
-            if on_row is not None:  # this delete has one already
-                if _add_to_delete_conflict(on_row, column, ours):
+            delete_conflict = next((each for each in self._pairs.get(None, ()) if each.theirs.rank == rank), None)
+            if delete_conflict is not None:  # this delete has one already
+                if _add_to_delete_conflict(delete_conflict, column, ours):
                     self._end(pair, CONTINUED)
                 return
             assert not isinstance(ours.value, dict)
@@ -277,6 +284,7 @@ class RowConflicts:
 
     def _write_after_delete(self, pair: _Pair, rank: Rank, columns: Columns, relation: Relation) -> None:
         """Compare columns after the other author recreated the row. Close the row conflict if it wrote all of ours."""
+        # Our cells that conflicted with the delete. They are unknown if they were too large to be `kept`.
         written = pair.ours.value if isinstance(pair.ours.value, dict) else {}
         for name in written.keys() & columns.keys():
             mine, theirs = Side(pair.ours.rank, written[name]), Side(rank, columns[name])
@@ -312,16 +320,17 @@ class RowConflicts:
         self._pairs[pair.column].remove(pair)
         if isinstance(pair.stored, Conflict):
             self.ended.append((pair.stored, reason))
-        elif pair.stored.agreed or reason is CONTINUED:  # never stored, and already superseded
+        elif pair.stored.agreed or reason is CONTINUED:  # not worth storing: equal values, or replaced by a newer pair
             self.found.remove(pair.stored)
         else:
             pair.stored.closed_reason = reason
 
 
 def _add_to_delete_conflict(on_row: _Pair, column: str, ours: Side) -> bool:
-    """Add our value to a conflict with a delete, which so far has only the cells that we had won.
+    """Add our value of `column` to `on_row`, a conflict with a delete. Return whether it then has that value.
 
-    Return False if it has a later value of ours in that column, or is stored already and lacks this one.
+    It starts with only the cells that we had won. Nothing is added if our values are unavailable, if it has a later
+    value of ours in that column, or if it is already in the ledger.
     """
     cells = on_row.ours.value
     if not (isinstance(cells, dict) and ours.kept):

@@ -63,19 +63,19 @@ def old_members(context: Context, tx: Tx) -> set[bytes]:
 
 
 def announce(context: Context, tx: Tx) -> None:
-    """Begin a period if this site has none, has found another member on an old release, or waits for none any more."""
+    """Announce a new period if this site has none, another member turns out to run an old release, or all upgraded."""
     latest, membership = periods(context, tx).latest, context.membership
     if context.site not in membership.by_site or membership.retired(context.site) is not None:
-        return
-    waits_for = old_members(context, tx)
-    own = latest.get(context.site)
-    announced = set(own.waits_for) if own else set()
-    found_old_member = not waits_for <= announced
-    all_upgraded = announced and not waits_for
-    if own is None or found_old_member or all_upgraded:
+        return  # only an active member announces
+    old_sites = old_members(context, tx)
+    own_period = latest.get(context.site)
+    announced = set(own_period.waits_for) if own_period else set()
+    found_old_member = not old_sites <= announced
+    all_upgraded = announced and not old_sites
+    if own_period is None or found_old_member or all_upgraded:
         # A first period can cover all times only if the site has no earlier event, not even a lost one.
         is_new = context.next_position == 1 and meta.read(tx, RESUMED) is None
-        _begin_period(context, tx, ZERO if is_new else context.clock, tuple(sorted(waits_for)))
+        _begin_period(context, tx, ZERO if is_new else context.clock, tuple(sorted(old_sites)))
 
 
 def announce_from_the_start(context: Context, tx: Tx) -> None:
@@ -86,12 +86,15 @@ def announce_from_the_start(context: Context, tx: Tx) -> None:
 def note_old_member(context: Context, tx: Tx, site: bytes) -> None:
     """Record that a member runs an old release. This site writes no ancestry until that member announces a period."""
     tx.execute("INSERT OR IGNORE INTO meshnode_old_members VALUES (?)", (site,))
-    if context.site in periods(context, tx).latest:
+    if context.site in periods(context, tx).latest:  # otherwise this site's first announcement will name the member
         announce(context, tx)
 
 
 def note_old_hello(context: Context, tx: Tx, site: bytes) -> None:
-    """Handle a hello without the feature. A member that was downgraded cannot end its own period, so this site does."""
+    """Handle a peer whose hello lacks the ancestry feature.
+
+    If it has announced a period, it was downgraded since. It cannot end that period, so this site does.
+    """
     latest = periods(context, tx).latest
     if site in latest and context.site in latest:
         _begin_period(context, tx, context.clock, (site,), ends=(site, latest[site].issued))
@@ -123,28 +126,31 @@ def by_own_range(
 
 
 def _own_range(context: Context, tx: Tx, at_ms: int, lost_ms: int | None) -> OwnRange | None:
-    """Return the own range of the events that are signed next, or None if they have no ancestry.
+    """Return which of this site's earlier writes the events dated `at_ms` have seen, or None without ancestry.
 
-    A site that has lost events up to `lost_ms` begins a new period, or its writes would include them. So does one
-    whose clock was set back. A write that a backup caught unsigned is dated among the lost events, where a new period
-    would change what those include. It gets a range of its own instead, which holds for its millisecond.
+    After a restore has lost events up to `lost_ms`, this begins a new period, or new writes would claim to have seen
+    them. It also does if the clock was set back. A change that was still unsigned in the backup is dated among the lost
+    events, where a new period would alter their ancestry. It gets an explicit range for its millisecond instead.
     """
-    own = periods(context, tx).latest.get(context.site)
-    if own is None:
+    period = periods(context, tx).latest.get(context.site)
+    if period is None:
         return None
-    first = context.next_hlc(at_ms)
-    before = Hlc(first.physical, first.logical - 1) if first.logical else Hlc(first.physical - 1, U64_MAX)
-    if lost_ms is not None and first.physical < lost_ms:
-        return None if own.waits_for else OwnRange(reading(before), is_period=False)
-    if own.after >= first or lost_ms is not None:
+    first_hlc = context.next_hlc(at_ms)
+    just_before = (
+        Hlc(first_hlc.physical, first_hlc.logical - 1) if first_hlc.logical else Hlc(first_hlc.physical - 1, U64_MAX)
+    )
+    if lost_ms is not None and first_hlc.physical < lost_ms:
+        # `waits_for` lists the members on an old release.
+        return None if period.waits_for else OwnRange(reading(just_before), is_period=False)
+    if period.after >= first_hlc or lost_ms is not None:
         meta.remove(tx, meta.LOST_UNTIL)
-        _begin_period(context, tx, before, own.waits_for)
-    start = periods(context, tx).start(clock_bytes(first, context.site))
+        _begin_period(context, tx, just_before, period.waits_for)
+    start = periods(context, tx).start(clock_bytes(first_hlc, context.site))
     return None if start is None else OwnRange(start)
 
 
 def writes_ancestry(context: Context, tx: Tx) -> bool:
-    """Return whether this site's next events will have ancestry."""
+    """Return whether this site's next events will have ancestry: it has a period that names no outdated member."""
     own = periods(context, tx).latest.get(context.site)
     return own is not None and not own.waits_for
 

@@ -96,7 +96,7 @@ class Context:
     @contextmanager
     def transaction(self) -> Iterator[Tx]:
         """Run one durable transaction. Raises StoreError if the database fails."""
-        if self._joined is not None:
+        if self._joined is not None:  # a group commit: share the open transaction of another job
             yield self._joined
             return
         try:
@@ -109,7 +109,7 @@ class Context:
             self.file_changes += tx.files_touched
             if tx.blobs_touched:
                 self.blob_changes += 1
-                self.pending.waiting_rows = True
+                self.pending.waiting_rows = True  # rows that waited for a blob may be ready
             self.last_change = self.counters.next_change - 1
             self._members.commit()
             self.schema.commit()
@@ -127,7 +127,7 @@ class Context:
 
         The retry withholds the offending row. Code that commits events must use this instead of `transaction`.
         """
-        if self._joined is not None:
+        if self._joined is not None:  # a group commit: share the open transaction of another job
             return work(self._joined)
         self._restartable = True
         try:
@@ -153,6 +153,7 @@ class Context:
     def _run_joined(self, tx: Tx) -> None:
         """Run the queued jobs of a group commit inside this transaction, just before it commits."""
         join, self._join = self._join, None
+        # `barred` has the rows that this job skips because their triggers rolled it back.
         if join is None or self.schema.changed or self.pending.barred:
             return  # a joined job must see the same state as it would in its own transaction
         self._joined = tx
@@ -193,7 +194,7 @@ class Context:
         self.policy = policies.read(tx)
         self.policy_generation = policies.generation(tx)
         self.counters.load_clock(tx)
-        if self._members.dirty:
+        if self._members.dirty:  # not loaded yet, or changed by the failed transaction
             self.set_membership(self._members.load(tx, self.founder))
         self._stale = False
 
@@ -247,7 +248,7 @@ class Context:
             return None
         if entry.no not in self.schema.definitions:
             opened = open_replicated_table(tx, entry)
-            if isinstance(opened, str):
+            if isinstance(opened, str):  # the reason why it is unusable
                 self.record_notice(tx, "table-unusable", None, opened, table=entry.text)
                 self.schema.definitions[entry.no] = None
             else:
@@ -272,7 +273,7 @@ class Context:
         self.counters.clock = hlc
 
     def newest_known(self, tx: Tx, limit: Hlc) -> Hlc:
-        """Return the highest clock up to `limit` of any event, vouch or role."""
+        """Return the highest clock up to `limit` of any event, or of a record that admits a member or sets its role."""
         issued = (hlc for each in self.membership.by_site.values() for hlc in (each.vouched_at, *each.role_starts))
         return max([event_log.newest_of_all(tx, up_to=limit), *(hlc for hlc in issued if hlc <= limit)])
 

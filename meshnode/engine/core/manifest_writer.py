@@ -63,6 +63,7 @@ class ManifestKeeper:
                 self._store.warn(error)  # the commit stands, so it must not be reported as failed
 
     def _update(self) -> None:
+        """Save the manifest if it has changed. Membership records are only ever added to it."""
         with self._db.snapshot() as tx:
             current = read_manifest(tx)
         # A damaged database must not overwrite the state needed to repair it.

@@ -71,7 +71,10 @@ def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
 
 
 def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
-    """After `identity resume`, ask a new peer for the events that another copy of this site may have written."""
+    """After `identity resume`, ask a new peer for the events that another copy of this site may have written.
+
+    `met` says that the peer has sent data before, so it has already been asked.
+    """
     if not met and meta.read(tx, RESUMED) is not None:
         request_site(context, tx, peer_no, context.site)
 
@@ -188,6 +191,7 @@ def _request_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = Fal
 
 
 def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, int, Request]]:
+    """Yield (request ID, peer number, request) for each readable pending request for exactly this table."""
     for request_id, peer_no, body in history_requests.requests(tx):
         request = read_request(body)
         if request is not None and (request.what, request.schema, request.table) == (WHAT_TABLE, schema, table):
@@ -203,12 +207,12 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
     any_resent = bundles.reset_all(tx, context.env.wall_ms())
     for stream in outbound_stream.streams(tx):
         if stream.path == BUNDLE_PATH:
-            continue
+            continue  # reset above
         try:
             sent = PeerDelivery(tx, stream.peer, stream.path).sent
         except CorruptStateError:
             sent = Cursors(last, last)  # assume the worst; some events may be sent twice
-        if any(sent):
+        if any(sent):  # a stream that is still at genesis will send the table anyway
             wanted = BackfillSelector(schema, table, covering=True)
             backfills.add(tx, stream, wanted, passed=sent.own, passed_others=sent.others, last=last)
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
@@ -240,11 +244,14 @@ def resend_schema_records(tx: Tx, stream: Stream, signer: bytes) -> None:
 
 
 def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
-    """Restart the pending answers at genesis. The peer may have lost them, and a replay omits its own events."""
+    """Answer the peer's pending requests from the start again, after its stream has rewound to genesis.
+
+    The peer may have lost the part already sent. Replaying the log is not enough, as that omits the peer's own events.
+    """
     resend_queue.rewind(tx, stream)
     backfills.rewind(tx, stream)
     # Only acknowledged frames can be lost. The peer's own events must then be queued, if the log has any.
-    settled = before.settled_no or before.replaces
-    if settled and resend_queue.answers(tx, stream, 1) and context.newest.get(tx, stream.no) is not None:
-        its_own = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
-        backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
+    may_have_acked = before.settled_no or before.replaces  # in this epoch or one that it replaced
+    if may_have_acked and resend_queue.answers(tx, stream, 1) and context.newest.get(tx, stream.no) is not None:
+        peer_events = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
+        backfills.add(tx, stream, peer_events, passed=0, passed_others=0, last=context.next_position - 1)

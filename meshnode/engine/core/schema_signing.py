@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # read-only commands must not load the engine
 
 
 def sign_and_store(context: Context, tx: Tx, body: SchemaBody, table: str) -> bool:
-    """Fill in `issued`, then sign and store the body. Return whether it was stored.
+    """Date, sign and store a record. Return whether it was stored. `table` only labels a notice.
 
     Nothing is stored if the device has no key, or if the body is invalid or over a limit, which a notice reports.
     """

@@ -46,12 +46,15 @@ VerificationResult: TypeAlias = VerifiedEvent | InvalidEvent
 def verify_untrusted(
     events: Sequence[bytes], *, mesh_id: bytes, keyring: Keyring, generation: int
 ) -> list[VerificationResult]:
-    """Verify each event independently. Thread-safe; never raises for bad input."""
+    """Verify each event independently. Thread-safe; never raises for bad input.
+
+    Each result carries `generation`, the version of the membership that `keyring` comes from.
+    """
     return [
-        VerifiedEvent(each, generation)
-        if isinstance(each, Event)
-        else InvalidEvent(data, each.reason, str(each), generation)
-        for data, each in zip(
+        VerifiedEvent(event_or_error, generation)
+        if isinstance(event_or_error, Event)
+        else InvalidEvent(data, event_or_error.reason, str(event_or_error), generation)
+        for data, event_or_error in zip(
             events, open_events_untrusted(events, mesh_id=mesh_id, key_of=keyring.key_of), strict=True
         )
     ]
@@ -64,6 +67,6 @@ def accept_worker_results(
 
     Events that failed in the worker are verified again here, to confirm the failure and find its reason.
     """
-    others = [data for data, event in zip(events, opened, strict=True) if event is None]
-    checked = iter(verify_untrusted(others, mesh_id=mesh_id, keyring=keyring, generation=generation))
-    return [next(checked) if event is None else VerifiedEvent(event, generation) for event in opened]
+    failed = [data for data, event in zip(events, opened, strict=True) if event is None]
+    rechecked = iter(verify_untrusted(failed, mesh_id=mesh_id, keyring=keyring, generation=generation))
+    return [next(rechecked) if event is None else VerifiedEvent(event, generation) for event in opened]

@@ -41,10 +41,11 @@ class Counters:
         self.clock = event_log.newest_of_all(tx, above=self._saved_clock, from_position=rewound_at)
 
     def save(self, tx: Tx, now_ms: int, newest_known: Callable[[Hlc], Hlc]) -> None:
-        """Store the values that changed."""
+        """Store the values that changed. `newest_known` returns the newest event's or record's clock up to a limit."""
         if self._saved_clock != self.clock:
             meta.write_clock(tx, self.clock)
         if self._saved_clock < self.clock:
+            # If the clock has leapt, note the earliest real time, so that a repair can date these writes again.
             clock_bounds.note_advance(tx, self._saved_clock, self.clock, now_ms, newest_known)
         if self._saved_position != self.next_position:
             meta.write(tx, meta.NEXT_POSITION, self.next_position)
@@ -110,7 +111,7 @@ class MembershipState(msgspec.Struct):
     _committed: Snapshot | None = None
 
     def set(self, mesh_id: bytes, membership: Membership) -> None:
-        """Publish a membership under the next generation."""
+        """Make a membership current before it is committed. Its generation number tells other threads of the change."""
         self.dirty = True
         self.current = Snapshot(mesh_id, membership, 1 if self.current is None else self.current.generation + 1)
 
@@ -178,7 +179,7 @@ class PendingWork:
     def bar(self, lost: TransactionLostError) -> None:
         """Exclude the row whose trigger rolled back a job, or its whole table after too many rollbacks."""
         too_many = self.barred.total() >= _ROLLBACKS_PER_JOB
-        self.untried_rows = self.untried_rows or too_many
+        self.untried_rows = self.untried_rows or too_many  # a later job retries the table's other rows
         self.barred[(lost.table_no, None if too_many else lost.row)] += 1
 
 

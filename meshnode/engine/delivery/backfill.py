@@ -4,6 +4,9 @@ A full backfill queues every matching event. After a policy is widened on either
 events that each row's state can depend on under any schema, chosen by clock and never by value (SSP/1 §13.1; proof in
 merge/covering_set.py). That needs the events grouped by row, so they are first indexed in a temporary table that the
 streams share.
+
+A backfill's *place* is its stored resume point. An *unresolved* event does not fit its table's primary key, and is
+never sent.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ _POSITION: Final = struct.Struct(">Q")
 
 def step(context: Context, tx: Tx, stream: Stream) -> bool:
     """Advance a stream's oldest backfill once its resend queue is idle. Return whether any backfill remains."""
-    pending = backfills.pending(tx, stream, 2)
+    pending = backfills.pending(tx, stream, 2)  # the second only shows whether more remain
     if not pending:
         return False
     oldest = pending[0]
@@ -159,7 +162,7 @@ def _queue_history(context: Context, tx: Tx, stream: Stream, backfill: Backfill,
     wanted = backfill.wanted
     author = context.sites.find(tx, wanted.author) if wanted.author else None
     if wanted.author and author is None:
-        return None
+        return None  # an unknown author has no events
     own_no = context.sites.number(tx, context.site)
     positions = []
     rows_read = 0
@@ -200,14 +203,18 @@ def _queue_covering_sets(context: Context, tx: Tx, stream: Stream, backfill: Bac
 def _is_needed(
     context: Context, tx: Tx, stream: Stream, backfill: Backfill, cursor: _Cursor, place: RowIndexEntry, own_no: int
 ) -> bool:
-    """Return whether the event at `place` must be resent as part of its row's covering set, and move the cursor."""
+    """Return whether the event at `place` must be resent as part of its row's covering set, and move the cursor.
+
+    Call it in index order: the covering set in `cursor` grows with each of a row's events. The first omission in a
+    table also signs a history cut.
+    """
     if place.row != cursor.place.row:
         cursor.needed.clear()
     cursor.place = place
     outline = event_log.outline_after(tx, place.position - 1, place.position, 1)
     if not outline:
         return False  # it was removed meanwhile
-    _, table_no, site_no, state = outline[0]
+    _, table_no, site_no, log_state = outline[0]
     event = event_log.read_row(tx, place.position)
     assert event is not None
     if context.membership.judge(event.site, event.hlc) is not None or is_forged(event):
@@ -215,7 +222,7 @@ def _is_needed(
     key = (table_no, event.key_bytes)
     if key not in cursor.needed:
         cursor.needed[key] = CoveringSet(acceptance)
-    if not cursor.needed[key].needs(event.columns) and not _may_be_head(context, tx, key, event.rank, state):
+    if not cursor.needed[key].needs(event.columns) and not _may_be_head(context, tx, key, event.rank, log_state):
         if table_no not in cursor.thinned:  # the peer must learn that the table's history has a gap
             cursor.thinned.add(table_no)
             gaps.note_sent_covering(tx, table_no)
@@ -227,7 +234,7 @@ def _is_needed(
 def _may_be_head(context: Context, tx: Tx, row: tuple[int, bytes], rank: Rank, state: int) -> bool:
     """Return whether a superseded event may be one side of a conflict, which the peer needs in order to list it."""
     if state == event_log.HELD:  # heads are tracked only in the tables that this node has
-        return periods(context, tx).start(rank) is not None
+        return periods(context, tx).start(rank) is not None  # so assume it for any event that has ancestry
     return rank in row_heads.get(tx, *row)
 
 

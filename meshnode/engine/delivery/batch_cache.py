@@ -61,8 +61,12 @@ class BatchCache(Cache):
     def events_after(
         self, tx: Tx, position: int, peer_no: int, allowed: TableFilter, last: int, most: int, author_no: int | None
     ) -> BatchContent:
-        """Return a cached `offers.events_after`. The result is shared and must not be modified."""
+        """Return up to `most` events after `position` for a peer. The result is shared and must not be modified.
+
+        `last` is the end of the log. `author_no` selects one author; without it, all but the peer are included.
+        """
         version = tx.execute("PRAGMA data_version").fetchone()[0]
+        # One author's events are the same for every peer, so the key leaves the peer out.
         key = _Key(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
         if tx.log_touched:
             self.log_changed()

@@ -83,12 +83,12 @@ def settle(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement) -> None:
 
 
 def _progress_after(progress: Sending | None, items: Items) -> Sending | None:
-    """Return the progress once a frame is acknowledged."""
+    """Return the progress once the frame with `items` is acknowledged, or None if no catch-up is running then."""
     if progress is None or items.kind == outbound_stream.CAUGHT_UP:
         return None
     if items.kind == outbound_stream.STATE_SENT:
         return replace(progress, state_sent=True)
-    if items.kind == outbound_stream.AHEAD and items.positions:
+    if items.kind == outbound_stream.AHEAD and items.positions:  # a batch of current state
         return replace(progress, sent_to=items.positions[-1], sent=progress.sent + len(items.positions))
     return progress
 
@@ -131,7 +131,10 @@ class CatchUp:
     # --- Beginning
 
     def _make_plan(self, *, may_begin: bool) -> _Plan:
-        """Decide whether to begin, continue or abandon a catch-up, and store the decision."""
+        """Decide whether to begin, continue or abandon a catch-up, and store the decision.
+
+        `may_begin` is False while frames of an earlier catch-up are in flight.
+        """
         plan = _Plan()
         tx = self._tx
         peer = self._stream.peer
@@ -143,7 +146,7 @@ class CatchUp:
         is_sending_state = progress is not None and not progress.state_sent
         if may_begin and not is_sending_state and self._is_worthwhile(progress.last if progress else 0):
             start = self._lower_cursor
-            omits = not self._peer_filter.history
+            omits = not self._peer_filter.history  # the peer has declined history
             if progress is None:
                 progress = Sending(start, start, omits=omits)
             else:
@@ -185,7 +188,7 @@ class CatchUp:
         return self._progress is not None and not self._progress.state_sent
 
     def scan_state(self) -> bool:
-        """Run one step of finding the current state. Return whether it is known."""
+        """Run one step of finding the current rows' events. Return whether the scan is complete."""
         plan, progress = self._plan, self._progress
         assert progress is not None
         if plan.scan is None:
@@ -198,7 +201,7 @@ class CatchUp:
         return plan.scan.is_complete
 
     def take_state(self, allowed: TableFilter, most: int) -> offers.FrameContent:
-        """Return the next events of current state, in log order. The result is `exhausted` after the last."""
+        """Return up to `most` further events of current state, in log order. The last result is `exhausted`."""
         plan = self._plan
         assert plan.scan is not None
         positions = plan.scan.positions
@@ -218,15 +221,18 @@ class CatchUp:
         if author == self._stream.peer or position <= self._cursor_of(author):
             return False  # the peer wrote it, or was sent it before
         omits_history = self._progress is not None and self._progress.omits
+        # `_linked` has the sites that the peer is connected to.
         if author not in self._linked or omits_history:
             return True
         # The author could send it, but an adopted file shows our state in one step, so that must have all its events.
+        # A mark in the clock identifies an event from an adopted file, even if this device has not adopted it.
         return table_no in self._tx.adopted or mark_of(author, hlc) is not None
 
     def announce_next_cut(self) -> bool:
         """Sign a cut for one more table whose history is to be left out (profile §21.4). Return False if none is left.
 
-        If the cut cannot be signed, the history is sent after all.
+        A *cut* is a record that tells the members what is missing. If it cannot be signed, the history is sent
+        after all.
         """
         tx, context = self._tx, self._context
         for entry in context.tables.registered(tx) if self.omits_to else ():
@@ -235,9 +241,9 @@ class CatchUp:
             )
             if is_sent and entry.no is not None and entry.no not in self._plan.cut:
                 self._plan.cut.add(entry.no)
-                authors = announce_cut(context, tx, entry)
+                author_sums = announce_cut(context, tx, entry)
                 cut = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
-                if authors and (cut is None or cut.authors != authors):
+                if author_sums and (cut is None or cut.authors != author_sums):  # the new cut was not stored
                     self._update(omits=False)
                 return True
         return False
@@ -262,7 +268,7 @@ class CatchUp:
         """The log position up to which history is left out, or 0. Offers up to it must not outlast the catch-up."""
         progress = self._progress
         if progress is None or progress.refused or self._peer_filter.history:
-            return 0
+            return 0  # no catch-up, or the peer refused part of the state, or it wants history
         return progress.last if progress.omits else 0
 
     @property
@@ -271,7 +277,7 @@ class CatchUp:
         return self.sends_history and self.omits_to > 0 and not self._is_state_acknowledged
 
     def skip(self) -> Callable[[int], bool] | None:
-        """Return the test for log positions that the stream may pass, or None if it must send them all."""
+        """Return a test for log positions that went ahead or are declined history, or None if all must be sent."""
         if not (self._may_skip and self.sends_history):
             return None
         scan, examined_to = self._plan.scan, self._plan.examined_to

@@ -27,12 +27,12 @@ from meshnode.wire.frames import Phase, Stage
 def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, phase: Phase) -> None:
     """Store the phase that a committed batch reported."""
     limit = future_limit(context.env.wall_ms())
-    if phase.omits:
+    if phase.omits:  # the peer leaves out the history, as this device asked
         gaps.note_declined_history(tx)
     before = catch_ups.receiving(tx, peer)
-    phase = replace(phase, until=min(phase.until, limit))
+    phase = replace(phase, until=min(phase.until, limit))  # the clock as of which the state is current
     if phase.stage is not Stage.STATE and before is not None and before.phase.stage is Stage.STATE:
-        _end_changesets(context, tx, peer, phase.until)
+        _end_changesets(context, tx, peer, phase.until)  # the whole state has arrived
     if phase.stage is Stage.DONE:
         _end(tx, peer)
     else:
@@ -41,7 +41,7 @@ def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, 
 
 
 def abandon(tx: Tx, peer: bytes) -> None:
-    """Expect no further phase from a peer that has lost the feature. Its next watermarks end the catch-up."""
+    """Stop expecting phases from a peer that no longer supports catch-ups. Its next watermarks end the catch-up."""
     if (before := catch_ups.receiving(tx, peer)) is not None:
         catch_ups.save_receiving(tx, peer, replace(before, epoch=b""))  # matches no stream; see `end_if_abandoned`
 
@@ -74,7 +74,7 @@ def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
         hlc = Hlc(physical, logical)
         is_newest_relayed = author != peer and hlc == event_log.newest(tx, context.sites.number(tx, author))
         if changeset in arriving_states or hlc > until:
-            continue
+            continue  # another peer's catch-up, or newer than this state
         if is_newest_relayed and pending_rows.lacks_end(tx, changeset):
             continue  # the peer itself may have received only part of it
         pending_rows.end_changeset(tx, changeset)

@@ -81,7 +81,7 @@ class _Rows:
             return False
         if table_no not in self._tables:
             self._tables[table_no] = open_replicated_table(self._tx, self._context.tables.numbered(self._tx, table_no))
-        table = self._tables[table_no]
+        table = self._tables[table_no]  # a string if the table is unusable, so its columns are unknown
         return isinstance(table, str) or not is_whole(state, table.columns)
 
 
@@ -113,9 +113,8 @@ class StateScan:
         for position in event_log.positions_of(tx, ranks):
             self.positions.add(position)
         if len(page) < GATHER_ROWS:
-            for position in range(
-                self._first_new_position, context.next_position
-            ):  # these may have changed rows already read
+            # Events that arrived during the scan may have changed rows that were already read.
+            for position in range(self._first_new_position, context.next_position):
                 self.positions.add(position)
             self.is_complete = True
 
@@ -136,7 +135,10 @@ class Superseded:
         self._thinned_tables: set[int] = set()
 
     def omit(self, position: int) -> bool:
-        """Return whether the event can be left out. If so, note that a purge must resend its table."""
+        """Return whether the event can be left out: later winners replace it, and no conflict depends on it.
+
+        If so, record that the table must be resent should a winner ever be revoked.
+        """
         event = event_log.read_row(self._tx, position) if position <= self._last else None
         if event is None or event.site == self._peer:
             return False
@@ -176,6 +178,6 @@ class Superseded:
                     yield event
 
     def _can_supersede(self, event: Event) -> bool:
-        """Return whether the peer was sent this event, and it still counts."""
+        """Return whether a winner may justify leaving out older events: it is neither revoked nor the peer's own."""
         is_revoked = self._context.membership.judge(event.site, event.hlc) is not None
         return not (is_revoked or event.site == self._peer)

@@ -116,7 +116,7 @@ def _receive(
 ) -> CommitResult | None:
     """Commit frames and return their acks. Return None if they do not continue the stored stream.
 
-    `adopt` is an epoch that the peer has just opened, to be stored first.
+    `adopt` is an epoch that the peer has just opened, to be stored first. `claims` are the peer's watermarks.
     """
     context, tx, stream = job.context, job.tx, job.stream
     inbound_state = inbound.read_inbound(tx, stream, acks_from=min((frame.no for frame in frames), default=0))
@@ -126,12 +126,12 @@ def _receive(
         if inbound_state is not None and adopt.link < inbound_state.link:  # a newer connection has taken over
             return None
         inbound.adopt_epoch(tx, stream, adopt)
-        next_no, stored = adopt.next, {}
+        next_no, stored_acks = adopt.next, {}
     else:
         assert inbound_state is not None
         next_no = inbound_state.next
-        stored = {ack.no: ack for ack in inbound_state.acks}
-    split = _split_repeats(frames, next_no, stored)
+        stored_acks = {ack.no: ack for ack in inbound_state.acks}
+    split = _split_repeats(frames, next_no, stored_acks)
     if split is None:
         return None
     repeats, new_frames = split
@@ -141,16 +141,16 @@ def _receive(
         else:
             for frame in run:
                 _commit_other(job, frame)
-    claimed = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, job.scope)
+    watermarks_advanced = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, job.scope)
     for request in job.answered.values():  # after the claims, since the session may have to ask once more
         note_answered(context, stream, request)
     return CommitResult(
         epoch,
         next_no + len(new_frames),
         (*repeats, *_store_acks(job, epoch)),
-        added=job.added or claimed,
+        added=job.added or watermarks_advanced,
         offered=any(outcome.wanted is not None for outcome in job.outcomes),
-        claimed=claimed,
+        claimed=watermarks_advanced,
         membership_changed=job.membership_changed,
         answered=tuple(job.answered),
         own_events_returned=any(asks_for_own_events(context, each) for each in job.answered.values()),
@@ -187,6 +187,7 @@ def _commit_batches(
 ) -> None:
     """Ingest consecutive batches as one, so that a row that several of them touch is written once.
 
+    `stage` is set during a catch-up. `author_stream` says that the peer's own events come in order, without gaps.
     Live events and current state arrive out of order, so, like relayed events, they advance no watermark (profile §6).
     """
     context = job.context
@@ -194,12 +195,12 @@ def _commit_batches(
     checked: list[VerificationResult] = []
     for frame, batch in zip(frames, batches, strict=True):
         verified = job.checked.get(frame.no)
-        if verified is None:
+        if verified is None:  # not verified ahead of this transaction
             verified = verify_untrusted(
                 batch.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
             )
         checked.extend(verified)
-    first = context.next_position
+    first_position = context.next_position
     results = commit_events(
         context,
         job.tx,
@@ -210,18 +211,18 @@ def _commit_batches(
         completeness=read_completeness(job.tx, job.stream),
         stage=stage,
     )
-    if context.next_position > first:  # the peer has these events, so they need not be offered to it
-        context.cache(PeerCaches)[job.stream.key].positions.add(first, context.next_position - 1)
-        relay_positions.record(job.tx, first, stream_of=job.stream.no)
+    if context.next_position > first_position:  # the peer has these events, so they need not be offered to it
+        context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
+        relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
     verdicts = iter(results)
-    clock: dict[bytes, int] = {}
+    vector_clock: dict[bytes, int] = {}
     for frame, batch in zip(frames, batches, strict=True):
         job.outcomes.append(_tally(job, frame, verdicts, len(batch.events)))
         for site, counter in batch.clock.items():
-            clock[site] = max(clock.get(site, 0), counter)
+            vector_clock[site] = max(vector_clock.get(site, 0), counter)
         if isinstance(batch, BatchFrame) and batch.phase is not None:
             record_phase_untrusted(context, job.tx, job.stream.peer, batch.epoch, batch.phase)
-    frontier.merge(job.tx, context.site, clock)
+    frontier.merge(job.tx, context.site, vector_clock)
 
 
 def _tally(job: _ReceiveJob, frame: ReceivedFrame, verdicts: Iterator[ValidationResult], count: int) -> _Outcome:

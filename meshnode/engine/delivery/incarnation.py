@@ -37,7 +37,7 @@ def resume(context: Context, incarnation: bytes) -> int:
     with context.transaction() as tx:
         _store_incarnation(context, tx, incarnation)
         meta.write(tx, RESUMED, 1)
-        meta.write(tx, meta.LOST_UNTIL, context.env.wall_ms())
+        meta.write(tx, meta.LOST_UNTIL, context.env.wall_ms())  # the other copy may have written until now
         relay_positions.record(tx, 1, stream_of=None)  # a peer may have been restored too, and lack its own events
         peers = {
             stream.peer

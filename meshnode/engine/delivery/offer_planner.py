@@ -74,26 +74,27 @@ class OfferPlanner:
         The cursor skips rows that need no offer, up to the first one that does.
         """
         cache = self._cache
-        changed = cache.filter != self._allowed.text or not _delays_still_apply(self._linked, cache.linked)
-        if cache.scanned_to < self.cursor or changed:
+        # Earlier results no longer hold if the filter has changed, or the peer has lost a connection.
+        is_outdated = cache.filter != self._allowed.text or not _delays_still_apply(self._linked, cache.linked)
+        if cache.scanned_to < self.cursor or is_outdated:
             cache.rescan(self.cursor)
         cache.linked, cache.filter = self._linked, self._allowed.text
-        count = self._skip_page()
-        if count is None:
-            count = self._scan_page()
-        self.scanned = count < offers.SCAN_ROWS
+        rows_read = self._skip_page()
+        if rows_read is None:
+            rows_read = self._scan_page()
+        self.scanned = rows_read < offers.SCAN_ROWS
         return self.scanned
 
     def _skip_page(self) -> int | None:
         """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
         cache = self._cache
-        found = offers.skippable_after(self._tx, cache.scanned_to, self._excluded_authors)
-        if found is None or not found.whole:
+        page = offers.skippable_after(self._tx, cache.scanned_to, self._excluded_authors)
+        if page is None or not page.whole:  # with gaps in its positions, it must be checked row by row
             return None
-        if found.rows and cache.scanned_to == self.cursor:  # no earlier event awaits an offer
-            self.cursor = cache.cursor = found.last
-        cache.scanned_to = found.last
-        return found.rows
+        if page.rows and cache.scanned_to == self.cursor:  # no earlier event awaits an offer
+            self.cursor = cache.cursor = page.last
+        cache.scanned_to = page.last
+        return page.rows
 
     def _scan_page(self) -> int:
         """Sort a page of the log into delayed and urgent events. Return the number of rows read."""
@@ -130,11 +131,11 @@ class OfferPlanner:
         passed_bytes = 0
         upcoming = offers.relayed_after(self._tx, self.cursor, due_to, self._excluded_authors, self._allowed)
         for examined, (position, event) in enumerate(upcoming, 1):
-            self._move_cursor(position, peer_may_have=event is not None)
+            self._move_cursor(position, peer_may_have=event is not None)  # None: excluded or filtered out
             if event is not None and position not in self._cache.positions and not (skip and skip(position)):
                 passed_bytes += len(event.data)
                 short_id = blake3_256(event.data)[:OFFERED_ID_BYTES]
-                if not self._cache.has_id(short_id):
+                if not self._cache.has_id(short_id):  # otherwise the peer has offered it to us
                     site = self._context.sites.site_of(self._tx, event.site_no)
                     found.append(_Found(OfferedEvent(site, event.hlc, short_id), position))
             if (
@@ -156,7 +157,10 @@ class OfferPlanner:
         return [each.position for each in found], [each.offered for each in found]
 
     def _should_delay(self, position: int, site_no: int, linked: frozenset[int] | None) -> bool:
-        """Return whether to delay an offer, because the peer probably gets the event from a site in `linked`."""
+        """Return whether to delay an offer, because the peer probably gets the event from a site in `linked`.
+
+        `site_no` is the author. `linked` has the sites that the peer is connected to; None (unknown) counts as all.
+        """
         if linked is None or site_no in linked:
             return True
         return site_no != self._stream.no and self._comes_from_others(position, linked)
@@ -167,6 +171,7 @@ class OfferPlanner:
         return any(position in self._context.cache(PeerCaches)[(number, path)].positions for number in linked)
 
     def _linked_numbers(self) -> frozenset[int] | None:
+        """Return the numbers of the known sites that the peer is connected to, or None if it has not said."""
         if self._linked is None:
             return None
         numbers = (self._context.sites.find(self._tx, site) for site in self._linked)

@@ -80,6 +80,8 @@ def advance(
 
     Up to `live_room` extra frames carry own events beyond `live_after` ahead of a backlog. `linked` is the sites that
     the peer is connected to, or None if unknown. Offers up to position `offer_to` are due (profile §14).
+    `offered` is the peer's scope and features. With `watermarks`, the result includes ours once all is staged.
+
     Raises CorruptStateError if the data to stage is unreadable. The acks still settle, and the cursor stops before it.
     """
     with context.transaction() as tx:
@@ -89,7 +91,7 @@ def advance(
             return None
         staged = outbound_stream.read_staged(tx, stream, before)
         outbound = _settle(context, tx, stream, before, staged, settled)
-        if outbound is None:
+        if outbound is None:  # an ack matches no staged frame
             return None
         in_flight = [each for each in staged if each.no > outbound.settled_no]
         if retry:  # the events that the peer rejected become due again
@@ -105,7 +107,7 @@ def advance(
         live_cursor = LiveCursor(live_after, live_room)
         more, fault = _stage_frames(context, tx, stream, stager, frames, room, live_cursor)
         if not in_flight and not stager.frames and fault is None:
-            outbound = stager.with_cursors(outbound)
+            outbound = stager.with_cursors(outbound)  # only filtered events were passed, so no ack is needed
         if _is_worth_writing(before, outbound, at_once=more or stager.passed_known_event):
             outbound_stream.write_outbound(tx, stream, outbound)
         delayed, seen_to = stager.delayed_authors, stager.seen_to  # before other jobs join this transaction
@@ -155,16 +157,20 @@ def resend(
         if outbound is None or outbound.epoch != epoch:
             return None
         staged = outbound_stream.read_staged(tx, stream, outbound)
-        text = TableFilter.now(context, tx, offered).text
+        current_filter = TableFilter.now(context, tx, offered).text
         now_ms = context.env.wall_ms()
-        if any(each.filter != text or 0 < each.expires_ms < now_ms for each in staged):
+        # A frame expires once it holds an event that is older than the policy lets this node send.
+        if any(each.filter != current_filter or 0 < each.expires_ms < now_ms for each in staged):
             return None
         outbound_stream.count_attempt(tx, stream, from_no)
         return tuple(outbound_stream.read_frames(tx, stream, [each for each in staged if each.no >= from_no]))
 
 
 def open_epoch(context: Context, peer: bytes, path: str, *, expected: bytes | None, at: str) -> OutboundStream | None:
-    """Discard the staged frames and open a new epoch, at genesis or at the settled cursor."""
+    """Discard the staged frames and open a new epoch, at genesis or at the settled cursor.
+
+    Return None if the stored epoch is not `expected`, which is None for a new stream.
+    """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
         before = outbound_stream.read_outbound(tx, stream)
@@ -184,7 +190,8 @@ def reopen(context: Context, tx: Tx, stream: Stream) -> None:
 def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, offers: bool = False) -> bool:
     """Start a backfill for a peer's request, followed by `answered`. Return False if it has too many requests.
 
-    An answer always carries full events, so with `offers` the backfill includes every relayed event.
+    `offers` says that the stream only offers relayed events by ID. An answer must carry them in full, so the backfill
+    then includes those that the stream has yet to reach.
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
@@ -199,8 +206,8 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         last = context.next_position - 1
         names = request.schema or WILDCARD, request.table or WILDCARD
         wanted = BackfillSelector(*names, request.site or b"", covering=bool(request.covering), own=True)
-        others = last if offers else passed.others
-        backfills.add(tx, stream, wanted, passed=passed.own, passed_others=others, last=last)
+        relayed_to = last if offers else passed.others
+        backfills.add(tx, stream, wanted, passed=passed.own, passed_others=relayed_to, last=last)
         if request.site is None:  # it asks for tables, rather than for one author's events
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
         else:
@@ -213,7 +220,7 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
     """Discard the frames in flight, requeue what they took from the resend queue, and return the new stream."""
     context.cache(PeerCaches).forget(stream.key)
     context.cache(CatchUpPlans).forget(stream)
-    if stream.path == PATH and (before is None or at == GENESIS):
+    if stream.path == PATH and (before is None or at == GENESIS):  # only network streams have catch-ups
         catch_ups.save_sending(tx, stream.peer, None)
     outbound = Outbound(context.env.random_bytes(EPOCH_BYTES))
     if before is None:
@@ -270,6 +277,7 @@ def _settle(
             _remember_delivered(context.cache(PeerCaches)[stream.key], row, ack)
     if not matched:
         return outbound
+    # Acks show when the peer had our writes, which can confirm or rule out conflicts.
     acked = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
     if acked:
         confirm_possible(context, tx, stream, acked)
@@ -279,13 +287,13 @@ def _settle(
 
 
 def _log_positions(row: StagedRow, indexes: Sequence[int]) -> list[int]:
-    """Convert an ack's indexes to log positions."""
+    """Convert an ack's indexes into a frame to log positions. They come from the peer, so ignore any out of range."""
     return [row.items.positions[index] for index in indexes if index < len(row.items.positions)]
 
 
 def _remember_delivered(peer_cache: PeerCache, row: StagedRow, ack: Settlement) -> None:
     """Remember events delivered ahead of the offer cursor, so that they are not offered later."""
-    if row.offer_cursor_after is None:
+    if row.offer_cursor_after is None:  # the stream makes no offers
         return
     rejected = set(ack.rejected)
     for index, position in enumerate(row.items.positions):
@@ -294,7 +302,10 @@ def _remember_delivered(peer_cache: PeerCache, row: StagedRow, ack: Settlement) 
 
 
 def _with_offer_mode(outbound: Outbound, *, offers: bool) -> Outbound:
-    """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor."""
+    """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor.
+
+    With *offers*, other sites' events are announced by ID before they are sent, and have a cursor of their own.
+    """
     if offers == outbound.offers:
         return outbound
     return replace(outbound, cursor=min(outbound.cursors), offer_cursor=outbound.cursor if offers else None)
@@ -340,14 +351,17 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     """Return the watermarks to report to a peer, within its scope (SSP/1 §14.2).
 
     To fail closed, this omits groups that the policy accepts only in part, own groups while own events are requested
-    from an unretired peer, and authors with delayed offers (profile §14). Other requests only stop watermarks from
-    advancing (`engine.core.completeness`), so a peer that never answers cannot suppress the reports.
+    from an unretired peer, and the authors in `waiting`, whose offers are delayed (profile §14).
+
+    Other requests only stop watermarks from advancing (`engine.core.completeness`), so a peer that never answers
+    cannot suppress the reports.
     """
     requests = [
         inbound.read_request(body)
         for _, peer_no, body in history_requests.requests(tx)
         if context.membership.retired(context.sites.site_of(tx, peer_no)) is None
     ]
+    # An unreadable request (None) may be for our own events too.
     may_lack_own = any(request is None or request.site == context.site for request in requests)
 
     def is_complete(each: Watermark) -> bool:

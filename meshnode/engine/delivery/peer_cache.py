@@ -41,10 +41,10 @@ class Positions:
 
     def forget_up_to(self, position: int) -> None:
         """Drop the ranges that end at or before `position`."""
-        gone = 0
-        while gone < len(self._ranges) and self._ranges[gone][1] <= position:
-            gone += 1
-        del self._ranges[:gone]
+        count = 0
+        while count < len(self._ranges) and self._ranges[count][1] <= position:
+            count += 1
+        del self._ranges[:count]
 
 
 class PeerCache:
@@ -95,7 +95,10 @@ class PeerCache:
         self.delayed_authors.clear()
 
     def frontier_delta(self, clock: Mapping[bytes, int], own: bytes, connected: Collection[bytes]) -> dict[bytes, int]:
-        """Return the frontier counters to send: ours, and increased ones of sites not connected to the peer."""
+        """Return the entries of the vector clock to send to the peer, and remember them as sent.
+
+        They are this site's (`own`), and those that have grown, unless the peer is `connected` to that site itself.
+        """
         counters = {
             site: counter
             for site, counter in clock.items()

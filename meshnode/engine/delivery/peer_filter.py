@@ -66,7 +66,10 @@ class TableFilter:
         return cls(tx, offered, policies.read(tx), policies.generation(tx), now_ms)
 
     def __call__(self, table_no: int, physical: int | bytes) -> bool:
-        """Return whether an event may be sent, given its table and its physical time as stored in SQLite."""
+        """Return whether an event may be sent, given its table and its physical time as stored in SQLite.
+
+        An accepted event may bring forward the expiry of the frame that is being built.
+        """
         oldest = self._oldest.get(table_no)
         if oldest is None:
             oldest = self._oldest[table_no] = self._oldest_of(table_no)

@@ -54,7 +54,7 @@ def apply_policy(context: Context, policy: Policy, *, linked: Collection[bytes] 
 def classify(
     context: Context, schema: str, name: str, table_class: TableClass, *, linked: Collection[bytes] = NO_PEERS
 ) -> PolicyChange:
-    """Set a table's class. Raises NotFoundError if the table is unknown."""
+    """Make a table shared, raw or private. Raises NotFoundError if it is unknown. `linked` lists connected peers."""
     with context.transaction() as tx:
         entry = context.tables.named(tx, schema, name)
         if entry.no is None:
@@ -65,7 +65,7 @@ def classify(
 def set_class(
     context: Context, tx: Tx, entry: TableEntry, table_class: TableClass, *, linked: Collection[bytes] = NO_PEERS
 ) -> PolicyChange:
-    """Set a table's class within the caller's transaction."""
+    """Make a table shared, raw or private within the caller's transaction. `linked` lists the connected peers."""
     before = entry.table_class
     if table_class is before:
         return PolicyChange()
@@ -82,7 +82,10 @@ def _take_effect(
     linked: Collection[bytes],
     before: Policy,
 ) -> PolicyChange:
-    """Apply a change. `spans` gives the days of history that each table replicates, before and after."""
+    """Apply a change. `spans` gives the days of history that each table replicates, before and after.
+
+    `scope_gains` has the (schema, table) patterns that the scope newly accepts, and `linked` the connected peers.
+    """
     context.policy_generation = policies.bump_generation(tx)
     narrower = [entry for entry, old, new in spans if new < old]
     wider = [entry for entry, old, new in spans if new > old]

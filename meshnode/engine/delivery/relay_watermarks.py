@@ -52,7 +52,7 @@ def apply_relay_watermarks_untrusted(
     """Advance watermarks to the peer's, whose earlier frames must be committed. Return whether any advanced.
 
     Watermarks of non-members and of groups for which the stream is incomplete are ignored. So are those of this site,
-    until `note_answered`.
+    until the peer has answered a request for this site's events.
     """
     completeness = read_completeness(tx, stream)
     if completeness.has_whole_epoch:
@@ -69,10 +69,11 @@ def apply_relay_watermarks_untrusted(
         if group is None:
             continue
         hlc = Hlc(claim.physical, claim.logical)
-        if claim.site == stream.peer:
+        if claim.site == stream.peer:  # its own deletes have then come with the deleted rows' last values
             deleted_values.note_sent_by_deleter(
                 tx, context.tables.entry(tx, claim.schema, claim.table), claim.site, hlc
             )
+        # A void clock is a future date that its author has cancelled.
         if hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
             group.reach(hlc)
@@ -87,7 +88,8 @@ def apply_relay_watermarks_untrusted(
 def own_ahead_untrusted(context: Context, tx: Tx, claims: Sequence[WatermarkEntry]) -> Hlc | None:
     """Return the peer's highest watermark for this site if it exceeds our newest event, or else None.
 
-    Like `max_hlc`, this suggests a restore (profile §8.8). It covers events that reached the peer after its hello.
+    That suggests that this database was restored (profile §8.8). The peer's hello allows the same check, but not for
+    events that reached it later.
     """
     own = [Hlc(claim.physical, claim.logical) for claim in claims if claim.site == context.site]
     if not own:

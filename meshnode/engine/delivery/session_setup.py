@@ -36,7 +36,7 @@ _LINKS = "links"  # meta key: the connection counter
 
 
 def open_link(context: Context, peer: bytes, path: str) -> LinkState:
-    """Return the initial state of a session with an authenticated peer, and give the peer a frontier slot.
+    """Return the initial state of a session with an authenticated peer, and add it to the frontier (vector clock).
 
     Records a notice and raises ProtocolError if the frontier is full, or CorruptStateError if the inbound stream is
     unreadable. Both close the connection. An unreadable outbound stream only stops sending.
@@ -45,8 +45,8 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         stream = stream_of(context, tx, peer, path)
         context.cache(PeerCaches).forget(stream.key)
         context.cache(CatchUpPlans).forget(stream)
-        link = meta.read_counter(tx, _LINKS)
-        meta.write(tx, _LINKS, link + 1)
+        connection_no = meta.read_counter(tx, _LINKS)
+        meta.write(tx, _LINKS, connection_no + 1)
         admitted = frontier.admit(tx, context.site, peer)
         if not admitted:
             context.record_notice(
@@ -59,7 +59,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         state: LinkState | None = None
         try:
             request_if_resumed(context, tx, stream.no, met=inbound.has_stream(tx, stream))
-            state = _read_link_state(context, tx, stream, link)
+            state = _read_link_state(context, tx, stream, connection_no)
         except CorruptStateError as error:
             fault = error
             context.record_notice(tx, "unreadable-state", peer, str(error))
@@ -93,6 +93,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
         abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
     if FEATURE_STATE not in hello.features:
         catch_up_receiver.abandon(tx, hello.site)
+    # Records that cancel wrongly dated writes were skipped if the peer used to run an older release.
     if context.membership.void_ids and FEATURE_VOID in hello.features:
         resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
     try:
@@ -125,7 +126,10 @@ def request_own_history(context: Context, peer: bytes, path: str, *, everything:
 
 
 def _read_link_state(context: Context, tx: Tx, stream: Stream, link: int) -> LinkState:
-    """Read both streams and the contents of our hello. An unreadable outbound stream is reported, not raised."""
+    """Read both streams and the contents of our hello. An unreadable outbound stream is reported, not raised.
+
+    `link` is the connection's sequence number.
+    """
     outbound: OutboundStream | None = None
     outbound_fault: str | None = None
     past: dict[bytes, int] = {}
@@ -161,16 +165,18 @@ def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes
     and the peer are kept, so that a restored peer can detect its loss (profile §8.8).
     """
     private = [each for each in context.tables.known(tx) if not context.policy.days(each.table_class)]
-    numbers = {each.no for each in private}
-    names = {(each.schema, each.name) for each in private}
+    private_numbers = {each.no for each in private}
+    private_names = {(each.schema, each.name) for each in private}
     newest: dict[bytes, Hlc] = {}
     for number, site in tx.execute("SELECT no, site FROM meshnode_sites").fetchall():
-        found = event_log.newest_outside(tx, number, numbers) if numbers else event_log.newest(tx, number)
+        found = (
+            event_log.newest_outside(tx, number, private_numbers) if private_numbers else event_log.newest(tx, number)
+        )
         if found is not None:
             newest[site] = found
     for claimed in all_watermarks(tx):
-        if (claimed.schema, claimed.table) not in names:
+        if (claimed.schema, claimed.table) not in private_names:
             newest[claimed.site] = max(newest.get(claimed.site, ZERO), claimed.hlc)
-    ours = (context.site, peer)
-    by_priority = sorted(newest, key=lambda site: (site in ours, newest[site]), reverse=True)
+    always_kept = (context.site, peer)
+    by_priority = sorted(newest, key=lambda site: (site in always_kept, newest[site]), reverse=True)
     return tuple((site, newest[site]) for site in by_priority[:MAX_HLC_SITES])

@@ -15,6 +15,9 @@ the end of a catch-up    it tells the peer that the history has been sent
 `answered`               it tells the peer that everything it requested has been sent
 =======================  ==========================================================================
 
+An *offer* lists relayed events by ID, and the peer's ack says which it wants. A *backfill* refills the resend queue
+from the log. A *history cut* is a record that says that some superseded events are left out.
+
 Live events are this node's newest (profile §18). They are sent again in log order, and the peer ignores the duplicates.
 The stream cursor thus stays a single number, and no live state needs to be stored.
 
@@ -157,6 +160,7 @@ class FrameStager:
         if room > 0 and self.offer_cursor is not None:
             # Scan first, so that the frames store the new offer cursor.
             self._scan_offers(self._begin_offering(self.offer_cursor))
+        # A changed filter may allow schema records that the stream has already skipped.
         resend_if_changed(self._tx, self._stream, self._schema, self._allowed.text, self.record_cursor)
         records_done = self._run_steps(room, self._new_records, self._resent_records)
         if live.room and (records_done or self._all_records_staged()):
@@ -190,7 +194,10 @@ class FrameStager:
         return not after.positions and not resend_queue.due(self._tx, self._stream, resend_queue.RECORD, 1)
 
     def _stage_live(self, live: LiveCursor) -> None:
-        """Stage new own events as live frames, unless the cursor will reach them soon."""
+        """Stage new own events as live frames, unless the cursor will reach them soon.
+
+        `live.room` limits the frames. `live.after` is advanced to the last log position that was handled.
+        """
         end = self._context.next_position - 1
         if end - self.cursor <= LIVE_BACKLOG and not self._has_many_resends():
             return  # without a backlog, an ordinary write need not search for live events
@@ -210,7 +217,7 @@ class FrameStager:
             live.after = end
 
     def _has_long_backlog(self, end: int) -> bool:
-        """Return whether the backlog exceeds LIVE_BACKLOG events.
+        """Return whether over LIVE_BACKLOG events wait before log position `end`, or many wait to be resent.
 
         Also moves the cursor past filtered events. A live frame stores that cursor like any other frame.
         """
@@ -344,7 +351,7 @@ class FrameStager:
     def _offers(self) -> bool:
         """Stage an offer of the relayed events that are due."""
         planner = self._planner
-        if planner is None:
+        if planner is None:  # offers are off for this peer
             return False
         if not planner.scanned:
             self._scan_offers(planner)
@@ -418,6 +425,7 @@ class FrameStager:
     def _batch_of(
         self, clock: dict[bytes, int], content: BatchContent, phase: Phase | None
     ) -> BatchFrame | DeflatedBatch:
+        """Build the next batch frame, compressed if possible. `phase` is the progress of a catch-up, if any."""
         deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
         if deflated is None:
             return BatchFrame(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.events.data, phase=phase)

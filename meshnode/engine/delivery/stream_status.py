@@ -68,12 +68,12 @@ def sync_state(
     state.reoffers, state.rejected = resend_queue.count(tx, stream)
     allowed = TableFilter.read(tx, offered, now_ms)
     if state.outbound is not None or not state.faults:  # the cursors are readable, or nothing was sent yet
-        at = state.outbound or Outbound(b"")
-        counts = count_undelivered(tx, stream, at, offered.scope.contains, now_ms, linked)
+        outbound = state.outbound or Outbound(b"")
+        counts = count_undelivered(tx, stream, outbound, offered.scope.contains, now_ms, linked)
         state.events_behind, state.unconfirmed = counts
-        state.records_behind = records_after(tx, stream, at.record_cursor, offered.scope.contains)
-        state.oldest_ms = oldest_after(tx, stream, at, allowed)
-        _read_or_note(state, lambda: _dry_run(tx, stream, at, staged, allowed))
+        state.records_behind = records_after(tx, stream, outbound.record_cursor, offered.scope.contains)
+        state.oldest_ms = oldest_after(tx, stream, outbound, allowed)
+        _read_or_note(state, lambda: _dry_run(tx, stream, outbound, staged, allowed))
     return state
 
 
@@ -84,10 +84,10 @@ def oldest_unacknowledged_ms(tx: Tx, peer: bytes, path: str, offered: PeerFilter
     """
     stream = find_stream(tx, peer, path)
     try:
-        at = outbound_stream.read_outbound(tx, stream) or Outbound(b"")
+        outbound = outbound_stream.read_outbound(tx, stream) or Outbound(b"")  # nothing was sent yet
     except CorruptStateError:
         return None
-    return oldest_after(tx, stream, at, TableFilter.read(tx, offered, now_ms))
+    return oldest_after(tx, stream, outbound, TableFilter.read(tx, offered, now_ms))
 
 
 def _read_outbound(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
@@ -110,19 +110,21 @@ def _read_outbound(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
 
 def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[StagedRow], allowed: TableFilter) -> None:
     """Read the data that would be staged next. Raises CorruptStateError if it is unreadable."""
-    at = outbound.after(staged)
+    after_staged = outbound.after(staged)
     last = meta.read_counter(tx, meta.NEXT_POSITION) - 1
-    offers.records_after(tx, at.record_cursor)
+    offers.records_after(tx, after_staged.record_cursor)
     offers.records_at(tx, resend_queue.due(tx, stream, resend_queue.RECORD, BATCH_EVENTS))
     offers.events_at(tx, resend_queue.due(tx, stream, resend_queue.EVENT, BATCH_EVENTS), allowed)
-    own_no = own_number(tx) if at.offers else None
-    offers.events_after(tx, at.cursors.own, stream.no, allowed, last, author_no=own_no)
+    # With offers, own and relayed events are read separately, each from its own cursor.
+    own_no = own_number(tx) if after_staged.offers else None
+    offers.events_after(tx, after_staged.cursors.own, stream.no, allowed, last, author_no=own_no)
     if own_no is not None:
-        others = offers.relayed_after(tx, at.cursors.others, last, (own_no, stream.no), allowed)
-        next((event for _, event in others if event is not None), None)
+        relayed = offers.relayed_after(tx, after_staged.cursors.others, last, (own_no, stream.no), allowed)
+        next((event for _, event in relayed if event is not None), None)
 
 
 def _pending_requests(tx: Tx, stream: Stream) -> list[Request]:
+    """Return our unanswered requests to the peer, except unreadable ones."""
     found = [inbound.read_request(body) for body in inbound.requests(tx, stream)]
     return [each for each in found if each is not None]
 

@@ -1,4 +1,8 @@
-"""Issue membership records: vouches, roles and retirements (profile §9)."""
+"""Issue membership records: vouches, roles and retirements (profile §9).
+
+A *vouch* admits a device. An *authority* is a member that may sign these records; only present and former authorities
+have a `path`. A `signer` key is the mesh's recovery key, and defaults to this device's own.
+"""
 
 from __future__ import annotations
 
@@ -107,7 +111,7 @@ def issue_retirement(
 
 
 def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
-    """Return the unretired members that would lose their membership through this record (profile §9)."""
+    """Return the unretired members whose vouches would stop counting if the record `data` were added (profile §9)."""
     after = evaluate_membership(
         [*stored_records(tx), parse_record_untrusted(split_record_untrusted(data), data)], context.founder
     )
@@ -128,8 +132,8 @@ def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
     The earliest received come first, so a stolen key can neither block its retirement nor displace legitimate records
     by signing thousands more.
     """
-    counted = context.membership.counted
-    kept = [each for each in stored_records(tx) if each.signer == site and each.record_id in counted]
+    effective_ids = context.membership.counted
+    kept = [each for each in stored_records(tx) if each.signer == site and each.record_id in effective_ids]
     return [each.record_id for each in kept if each.issued <= cutoff][:HONOURED_RECORDS]
 
 

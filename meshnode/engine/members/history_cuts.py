@@ -37,8 +37,8 @@ def announce_cut(
     """
     assert entry.no is not None
     history_gaps.remove_closed(tx, entry)
-    cut = latest = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
-    summed_to = meta.read(tx, _SUMMED_TO.format(entry.no)) or 0
+    cut = published = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
+    summed_to = meta.read(tx, _SUMMED_TO.format(entry.no)) or 0  # the log position that the previous cut's sums reach
     # A cut's sums must cover removed events too, so they continue from the previous cut.
     if cut is None or history_gaps.holds(tx, entry.no, cut.authors):  # the log alone has every event so far
         cut = replace(cut, authors=()) if cut else HistoryCut(entry.schema, entry.name)
@@ -60,7 +60,7 @@ def announce_cut(
         erased_ms=max(cut.erased_ms, erased_ms),
         raw=entry.table_class is TableClass.RAW,
     )
-    if cut == latest or sign_and_store(context, tx, cut, entry.text):
+    if cut == published or sign_and_store(context, tx, cut, entry.text):
         meta.write(tx, _SUMMED_TO.format(entry.no), context.next_position - 1)
     return authors
 
@@ -69,9 +69,10 @@ def announce_unmeasured_gaps(context: Context, tx: Tx, entry: TableEntry) -> Non
     """Publish a cut for the events that were lost to damage, or dropped by an older release."""
     if gaps := _unmeasured_gaps(tx, entry):
         cut = schema_records.cut_by(tx, context.site, entry.schema, entry.name)
+        # A cut without checksums says that the history cannot be completed.
         is_announced = cut is not None and all(each.checksum is None for each in cut.authors)
         if cut is None or not is_announced or cut.until_ms < max(gap.until_ms for gap in gaps):
-            announce_cut(context, tx, entry, until_ms=0)
+            announce_cut(context, tx, entry, until_ms=0)  # it extends `until_ms` to cover the gaps
 
 
 def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None:
@@ -86,7 +87,7 @@ def record_cut(context: Context, tx: Tx, signer: bytes, cut: HistoryCut) -> None
         each for each in cut.authors if _watermark(context, tx, entry, each.site) < min(each.newest, cut_end)
     )
     if incomplete:
-        deleted_values.note_coming_gap(tx, entry)
+        deleted_values.note_coming_gap(tx, entry)  # deletes that have already arrived are unaffected
         newest_ms = max(each.newest.physical for each in cut.authors)
         until_ms = min(cut.until_ms, max(each.newest.physical for each in incomplete))
         history_gaps.record(tx, entry, Gap(history_gaps.NOT_SENT, until_ms, newest_ms, signer, incomplete))
@@ -104,6 +105,7 @@ def _watermark(context: Context, tx: Tx, entry: TableEntry, site: bytes) -> Hlc:
 def _unmeasured_gaps(tx: Tx, entry: TableEntry) -> list[Gap]:
     """Return the table's known gaps for which no count or checksum says what is missing."""
     gaps = history_gaps.of_table(tx, entry)
+    # Neither is a known loss: an old peer may have dropped nothing, and a catch-up is still sending its history.
     unproven = (history_gaps.OLD_PEER, history_gaps.ARRIVING)
     return [gap for gap in gaps if gap.expected is None and gap.reason not in unproven]
 

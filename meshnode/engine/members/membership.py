@@ -132,7 +132,10 @@ class _RecordBatch:
         self._now_ms = context.env.wall_ms()
 
     def admit_untrusted(self, index: int, data: bytes) -> None:
-        """Classify a record as known, dropped, rejected or a candidate."""
+        """Add a new record to the candidates for storing. Drop an invalid one, and reject a future-dated one.
+
+        The sender retries a rejected record, which the ack identifies by its `index` in the batch.
+        """
         record_id = blake3_256(data)
         if record_id in self._new or rows.is_stored(self._tx, record_id):
             return
@@ -152,7 +155,7 @@ class _RecordBatch:
         return self._peer is None or (verified and key is not None and record.signer == key.site)
 
     def _open_untrusted(self, data: bytes) -> tuple[Envelope, Record, bool]:
-        """Parse a record, and verify its signature if the signer's key is known."""
+        """Return a record's envelope, its content, and whether it is verified, which needs a known signer."""
         if len(data) > limits.RECORD_BYTES:
             raise MalformedError(f"a record of {len(data)} bytes is larger than {limits.RECORD_BYTES}")
         envelope = split_record_untrusted(data)
@@ -170,6 +173,7 @@ class _RecordBatch:
         for record_id, candidate in self._new.items():
             record = candidate.record
             rows.insert(self._tx, record_id, record.signer, record.data, verified=candidate.verified)
+        # The set of effective records can change without affecting any member or cancelled write.
         changed = (self._before.by_site, self._before.voids) != (self._membership.by_site, self._membership.voids)
         if self._membership != self._before:
             rows.mark_counting(self._tx, self._before.counted, self._membership.counted)
@@ -181,7 +185,10 @@ class _RecordBatch:
         return RecordsOutcome(len(self._new), self._dropped, tuple(sorted(self._rejected)), changed)
 
     def _may_have_effect(self, candidate: _Candidate) -> bool:
-        """Return whether a record can change the membership: non-authorities can only void, or retire themselves."""
+        """Return whether a record can change the membership.
+
+        An ordinary member can only retire itself, or *void* (cancel) its own wrongly dated writes.
+        """
         record = candidate.record
         member = self._before.by_site.get(record.signer)
         if member is None or member.path is not None:  # the founder, an unknown signer or an authority
@@ -192,16 +199,16 @@ class _RecordBatch:
     def _evaluate(self) -> None:
         """Evaluate to a fixed point: a new member's key can verify waiting records, which can admit others."""
         stored = stored_records(self._tx)
-        waiting = rows.unverified_signers(self._tx)
-        waiting.update(each.record.signer for each in self._new.values() if not each.verified)
+        unknown_signers = rows.unverified_signers(self._tx)
+        unknown_signers.update(each.record.signer for each in self._new.values() if not each.verified)
         while True:
             fresh = [each.record for each in self._new.values() if each.verified]
             self._membership = evaluate_membership([*stored, *fresh], self._context.founder)
-            appeared = [site for site in waiting if self._membership.key_of(site) is not None]
-            if not appeared:
+            now_known = [site for site in unknown_signers if self._membership.key_of(site) is not None]
+            if not now_known:
                 return
-            for site in sorted(appeared):
-                waiting.discard(site)
+            for site in sorted(now_known):
+                unknown_signers.discard(site)
                 self._verify_waiting(site, stored)
 
     def _verify_waiting(self, site: bytes, stored: list[Record]) -> None:
@@ -236,20 +243,20 @@ class _RecordBatch:
 
         A non-authority's effective records use the quota too, because it could retire itself any number of times.
         """
-        kept: Counter[bytes] = Counter()
+        quota_used: Counter[bytes] = Counter()
         rejected_effective = False
         for record_id, candidate in list(self._new.items()):
             signer = candidate.record.signer
             is_effective = record_id in self._membership.counted
             if not candidate.verified or (is_effective and self._is_authority(signer)):
                 continue
-            if signer not in kept:
-                kept[signer] = rows.kept_count(self._tx, signer, counting=not self._is_authority(signer))
-            if kept[signer] >= limits.PENDING_RECORDS_PER_SIGNER:
+            if signer not in quota_used:
+                quota_used[signer] = rows.kept_count(self._tx, signer, counting=not self._is_authority(signer))
+            if quota_used[signer] >= limits.PENDING_RECORDS_PER_SIGNER:
                 self._reject(candidate.index, "quota", signer)
                 del self._new[record_id]
                 rejected_effective = rejected_effective or is_effective
-            kept[signer] += 1
+            quota_used[signer] += 1
         if rejected_effective:
             self._evaluate()
 

@@ -49,7 +49,7 @@ _JOB: Final = "take back"
 
 def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Start purging these sites' revoked events. A short purge finishes in this transaction."""
-    abandon(context, tx)
+    abandon(context, tx)  # a purge that is under way starts over
     pending_purges.start(tx, sites)
     context.pending.purge = True
     for _ in range(STEPS_AT_ONCE):
@@ -87,7 +87,7 @@ class _Purge:
 
     def step(self, tx: Tx) -> bool:
         """Run one bounded step. Return whether more remains."""
-        if self._tables_left is None:
+        if self._tables_left is None:  # still removing events
             if self._remove_some(tx):
                 return True
             self._sites = frozenset(pending_purges.pending(tx))
@@ -132,6 +132,7 @@ class _Purge:
             assert entry.no is not None
             shapes.recompute_later(tx, entry.no, self._context.next_position)
             return False
+        # Start over if the table has changed since the last step.
         if self._rebuild is None or not self._rebuild.fits(entry, destination):
             evicted_below = max(entry.horizon, gaps.former_horizon(tx, destination.no))
 
@@ -172,6 +173,7 @@ class _Purge:
             number = self._context.sites.find(tx, site)
             if number is not None:
                 self._unblock_watermarks(tx, site, number)
+                # Events that their author cancelled as wrongly dated are not counted in `removed`.
                 only_voided = not removed and site in self._context.membership.voids
                 if not only_voided:
                     replay_bounds.record(tx, number, self._context.clock)  # if they return, they are not new
@@ -181,6 +183,7 @@ class _Purge:
             notices.end(tx, TAKING_BACK, site)
         withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))
         pending_purges.finish(tx)
+        # A row may have been waiting for the blob of a purged event.
         self._context.pending.waiting_rows |= waiting_rows.make_due(tx)
         refetch.after_purge(self._context, tx)
 

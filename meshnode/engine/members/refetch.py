@@ -24,13 +24,14 @@ HISTORY_INCOMPLETE: Final = "history-incomplete"  # a notice kind
 
 def after_purge(context: Context, tx: Tx) -> None:
     """Request and resend the history of the purged tables, in the transaction that ends the purge."""
-    purged = gaps.pop_purged(tx)
+    purged = gaps.pop_purged(tx)  # the time of the earliest purged event, by table number
     incomplete: list[tuple[TableEntry, str]] = []
     for entry in context.tables.known(tx):
         if entry.no is None or entry.no not in purged:
             continue
         if gaps.has_sent_covering(tx, entry.no):
             resend_table(context, tx, entry.schema, entry.name)
+        # Why this device may lack the replaced values.
         if cause := gaps.cause(tx, context.membership, context.site, [entry], purged[entry.no]):
             incomplete.append((entry, cause))
     _request(context, tx, incomplete)

@@ -69,7 +69,7 @@ def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) 
         after = page[-1][0]
         for key_bytes, state, _ in page:
             if (values := key_values(destination, key_bytes)) is None:
-                continue
+                continue  # the row belongs to a former primary key
             key = {column.name: value for column, value in zip(destination.key, values, strict=True)}
             for rank in filter(None, {state.tombstone, state.upsert, *state.columns.values()}):
                 hlc = hlc_of_rank(rank)
@@ -116,7 +116,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
     previous_position = 0
     for write in own_writes(context, tx, below_void):
         if not membership.is_void(site, write.hlc) or before.judge(site, write.hlc) is not None:
-            continue
+            continue  # still valid, or already invalid before this void
         # The new clock must exceed every valid one that this device knew when it made the write.
         floor = max(
             floor,
@@ -126,6 +126,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
         )
         previous_hlc = write.hlc
         previous_position = max(previous_position, write.position)
+        # The mark is the part of a clock that groups the events of one application transaction.
         above_floor = redate(without_mark(write.hlc), floor)
         after_last_reissued = tick(new_hlc, 0)
         new_hlc = membership.skip_voids(site, max(above_floor, after_last_reissued))
@@ -157,7 +158,7 @@ def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
 
 
 def _writable_since(membership: Membership, site: bytes, limit: Hlc) -> Hlc:
-    """Return the time since which the site has been a member that may write."""
+    """Return the latest clock up to `limit` at which the site was admitted or regained write access, or else ZERO."""
     member = membership.by_site[site]
     starts = [member.admitted_at, *(start for start, _ in member.spans() if start is not None)]
     return max((start for start in starts if start <= limit), default=ZERO)

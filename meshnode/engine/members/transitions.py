@@ -23,14 +23,17 @@ OWN_RETIREMENT: Final = "own-retirement"  # a notice kind
 
 
 def apply_membership_change(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
-    """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones."""
+    """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones.
+
+    An author *voids* the events that it dated in the future, and signs them again with a correct clock.
+    """
     _write_keyring(tx, after)
     request_accepted_sites(context, tx, _newly_accepted(before, after))
     for site in after.by_site:
         if _has_more_voids(after, before, site):
             watermarks.retract(tx, context.sites.number(tx, site), partial(after.is_void, site))
     reissue_voided(context, tx, before)
-    revoked = _newly_accepted(after, before)
+    revoked = _newly_accepted(after, before)  # swapped: accepted before, but not now
     if revoked:
         purge.begin(context, tx, revoked)
     if after.retired(context.site) is not None and before.retired(context.site) is None:
@@ -38,7 +41,10 @@ def apply_membership_change(context: Context, tx: Tx, before: Membership, after:
 
 
 def _newly_accepted(old: Membership, new: Membership) -> list[bytes]:
-    """Return the sites for which `new` accepts events that `old` does not."""
+    """Return the sites for which `new` accepts events that `old` does not.
+
+    Either the site may write for longer, or a *void*, by which it cancelled wrongly dated writes, no longer counts.
+    """
     return [
         each.site
         for each in new.members()

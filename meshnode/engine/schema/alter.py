@@ -35,7 +35,7 @@ def add_column(context: Context, tx: Tx, entry: TableEntry, name: str, declared:
     table = _require_alterable(context, tx, entry)
     if name in table.columns and table.columns[name].declared.upper() == declared.upper():
         return
-    if name in table.aliases:
+    if name in table.aliases:  # events use this name for a renamed column
         raise _name_in_use(table, name)
     _check_new_column(entry, table, name, declared, replaces=None)
     _alter(context, tx, table, f"ADD COLUMN {quote(name)} {declared}")
@@ -59,7 +59,7 @@ def rename_column(context: Context, tx: Tx, entry: TableEntry, old: str, new: st
 
 
 def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
-    """Rename the columns that have one of a spec's former names, and record those names even if none has.
+    """Apply `spec.renamed`: rename the columns that still have an old name, and record every rename in any case.
 
     This precedes registration, so that no member sees a new name without its former ones and adds a second column.
     """
@@ -77,7 +77,7 @@ def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
         table = context.destination(tx, entry)
         if table is not None and old in table.columns and new not in table.columns[old].former_names:
             rename_column(context, tx, entry, old, new)
-    if entry.no not in context.adopted:
+    if entry.no not in context.adopted:  # an adopted file follows its application's migrations instead
         declared = [Rename(*pair) for pair in spec.renamed.items()]
         column_renames.add_new(context, tx, context.tables.number(tx, entry), declared)
         registry.refresh(context, tx)
@@ -92,7 +92,10 @@ def _require_alterable(context: Context, tx: Tx, entry: TableEntry) -> Replicate
 
 
 def _check_rename(table: ReplicatedTable, known: list[Rename], old: str, new: str) -> None:
-    """Raise unless `old` is an ordinary column that can be renamed. A former name is never used again."""
+    """Raise unless `old` is an ordinary column that can be renamed. A former name is never used again.
+
+    `known` has the table's recorded renames, including those of other members.
+    """
     if old in table.key_names:
         raise RegistrationError(
             f"column {quoted(old)} is part of the key of table {table.text!r} and cannot be renamed: every event "
@@ -103,6 +106,7 @@ def _check_rename(table: ReplicatedTable, known: list[Rename], old: str, new: st
         raise NotFoundError(f"table {table.text!r} has no column {quoted(old)}{hint}")
     if old == new:
         raise RegistrationError(f"column {quoted(old)} of table {table.text!r} already has that name")
+    # `new` may already stand for this column, if another member has made the same rename.
     if table.aliases.get(new, old) != old or new in table.columns[old].former_names:
         raise _name_in_use(table, new)
     if len(table.columns[old].former_names) >= FORMER_NAMES:

@@ -20,13 +20,14 @@ from meshnode.store.tables.table_writer import is_row_level
 def claim(context: Context, tx: Tx, spec: TableSpec) -> None:
     """Give an automatically created table the spec's columns and types. Its other columns and its rows stay.
 
-    Does nothing for any other table. A different key is left for `register` to refuse.
+    It then no longer counts as automatic. Does nothing for any other table.
+    A different key is left for `register` to refuse.
     """
     entry = context.tables.named(tx, spec.schema, spec.name)
-    known = origins.read(tx)
-    if entry.no not in known or not known[entry.no].automatic:
+    table_origins = origins.read(tx)
+    if entry.no not in table_origins or not table_origins[entry.no].automatic:
         return
-    origins.write(tx, known | {entry.no: replace(known[entry.no], automatic=False)})
+    origins.write(tx, table_origins | {entry.no: replace(table_origins[entry.no], automatic=False)})
     table = context.destination(tx, entry)
     if table is None or entry.no in context.adopted or not _has_key(table, spec.key):
         return
@@ -41,6 +42,7 @@ def claim(context: Context, tx: Tx, spec: TableSpec) -> None:
 
 
 def _has_key(table: ReplicatedTable, key: Mapping[str, str]) -> bool:
+    """Return whether the table's primary key has the names and affinities of `key`, which maps names to SQL types."""
     wanted = {name: affinity_of(declared, strict=False) for name, declared in key.items()}
     return wanted == {column.name: column.affinity for column in table.key}
 

@@ -24,11 +24,11 @@ def learn_published(context: Context, tx: Tx) -> None:
         context.record_notice(tx, "unreadable-state", None, str(error))
         return
     for site, definition in published:
-        found = [Rename(old, column.name) for column in definition.columns for old in column.former_names]
-        if found and definition.file is None and context.membership.judge(site, definition.issued) is None:
+        published_renames = [Rename(old, column.name) for column in definition.columns for old in column.former_names]
+        if published_renames and definition.file is None and context.membership.judge(site, definition.issued) is None:
             entry = context.tables.entry(tx, definition.schema, definition.table)
             if entry.no is not None and entry.registered and entry.no not in context.adopted:
-                add_new(context, tx, entry.no, found)
+                add_new(context, tx, entry.no, published_renames)
 
 
 def add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> None:
@@ -46,7 +46,10 @@ def add_new(context: Context, tx: Tx, table_no: int, found: list[Rename]) -> Non
 
 
 def follow_sql_rename(context: Context, tx: Tx, entry: TableEntry) -> None:
-    """Record a rename if the table differs from its stored shape only by the name of one column."""
+    """Detect a rename made with plain SQL: the table differs from its last known shape only in one column's name.
+
+    An adopted file's tables follow its migrations instead.
+    """
     destination = context.destination(tx, entry)
     if destination is None or destination.no in context.adopted:
         return
@@ -64,6 +67,7 @@ def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
     renames.write(tx, number, [rename, *(each for each in renames.read(tx, number) if each != rename)])
     row_states.rename_column(tx, number, old, new)
     conflict_store.rename_column(tx, entry, old, new)
+    # The table's last known shape, and any unfinished update of its rows for a schema change.
     stored, progress = shapes.read(tx, number)
     if stored is not None:
         columns = {new if name == old else name: declared for name, declared in stored.columns.items()}
@@ -72,5 +76,5 @@ def record(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
     if progress is not None and progress.names is not None:
         names = [new if name == old else name for name in progress.names]
         shapes.write_progress(tx, number, progress._replace(names=names))
-    shapes.forget_ignored(tx, number, [new])
+    shapes.forget_ignored(tx, number, [new])  # events with this name no longer count as having an unknown column
     context.schema.definitions.pop(number, None)

@@ -38,32 +38,33 @@ def _adopt_batch(
     if context.key is None or context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())):
         return 0, None  # this device may not write
     entry, destination = require_table(context, tx, schema, name)
-    found = read_page(tx, destination, after, BATCH_EVENTS)
-    keyed = [(key, row) for row in found if (key := _key(destination, row)) is not None]
-    known = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
-    view = View() if destination.merge_rules else None  # equal sums in copies of one table are not increments
+    page = read_page(tx, destination, after, BATCH_EVENTS)
+    keyed = [(key, row) for row in page if (key := _key(destination, row)) is not None]
+    states = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
+    # An empty view says that the values are not edits. A `sum` rule would otherwise add up two devices' equal copies.
+    view = View() if destination.merge_rules else None
     changes: list[LocalChange] = []
     for key, row in keyed:
         key_bytes = cbor.encode(dict(key))
-        if key_bytes in known or (entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes)):
-            continue
+        if key_bytes in states or (entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes)):
+            continue  # it has events, or the user has erased it with `forget`
         changes += [LocalChange(schema, name, key, columns, view=view) for columns in _payloads(destination, row)]
     if changes:
         write_changes(context, tx, changes)
-    end = len(found) < BATCH_EVENTS
-    return len(changes), None if end else tuple(found[-1][: len(destination.key)])
+    is_last_page = len(page) < BATCH_EVENTS
+    return len(changes), None if is_last_page else tuple(page[-1][: len(destination.key)])
 
 
 def read_page(tx: Tx, destination: ReplicatedTable, after: Sequence[Any] | None, limit: int) -> list[Sequence[Any]]:
-    """Return up to `limit` rows with keys above `after`, key columns first."""
+    """Return up to `limit` rows with keys above `after`, key columns first. Keys with a NULL cannot replicate."""
     key = [quote(column.name) for column in destination.key]
     names = ", ".join([*key, *map(quote, destination.columns)])
-    listed = ", ".join(key)
+    key_list = ", ".join(key)
     # Text that is not UTF-8 is bound as a blob, which would sort after all text.
-    places = ["CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?" for value in after or ()]
-    beyond = f"({listed}) > ({', '.join(places)})" if after is not None else "1"
-    present = " AND ".join(f"{name} IS NOT NULL" for name in key)
-    sql = f"SELECT {names} FROM {destination.quoted} WHERE {present} AND {beyond} ORDER BY {listed} LIMIT ?"  # noqa: S608
+    placeholders = ["CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?" for value in after or ()]
+    beyond = f"({key_list}) > ({', '.join(placeholders)})" if after is not None else "1"
+    key_not_null = " AND ".join(f"{name} IS NOT NULL" for name in key)
+    sql = f"SELECT {names} FROM {destination.quoted} WHERE {key_not_null} AND {beyond} ORDER BY {key_list} LIMIT ?"  # noqa: S608
     return list(tx.execute(sql, (*(after or ()), limit)).fetchall())
 
 

@@ -2,6 +2,8 @@
 
 The rules in effect are `ReplicatedTable.merge_rules`. Each member repeats them in its own definition, so that they
 outlive the device that declared them.
+
+A *declaration* is a column's rule with a revision number, of which the highest wins. An empty rule means none.
 """
 
 from __future__ import annotations
@@ -93,7 +95,10 @@ def declare_at(
 
 
 def inherit(context: Context, tx: Tx, table_no: int, formers: Mapping[str, str]) -> None:
-    """Give columns the rules of their former names. A rename in an adopted file adds a column to the store."""
+    """Give renamed columns the rules of their old names. `formers` maps new names to old ones.
+
+    A rename in an adopted file adds a new column to the store, which would otherwise have no rule.
+    """
     table = context.destination(tx, context.tables.numbered(tx, table_no))
     if table is not None and formers:
         known = declared_rules.read(tx, table_no, table.aliases)
@@ -130,10 +135,10 @@ def _learn(context: Context, tx: Tx, definition: TableDefinition) -> None:
     newer = dict[str, Declaration]()
     for column in definition.columns:
         name = table.current_name(column.name)
-        found = Declaration(column.merge_revision, column.merge)
-        is_valid = found.revision and name in table.columns and not is_internal(name)
-        if is_valid and found > newer.get(name, known.get(name, UNDECLARED)):
-            newer[name] = found
+        declaration = Declaration(column.merge_revision, column.merge)
+        is_valid = declaration.revision and name in table.columns and not is_internal(name)
+        if is_valid and declaration > newer.get(name, known.get(name, UNDECLARED)):
+            newer[name] = declaration
     if newer:
         _store(context, tx, table, known | newer)
 
@@ -144,6 +149,7 @@ def _store(context: Context, tx: Tx, table: ReplicatedTable, declarations: Mappi
 
 
 def _may_declare(context: Context, site: bytes) -> bool:
+    """Return whether the site is an unretired member that may write."""
     member = context.membership.by_site.get(site)
     return member is not None and member.cutoff is None and member.role != READER
 

@@ -21,7 +21,7 @@ from meshnode.store.sqlite.database import Tx
 def publish(context: Context, tx: Tx, body: SchemaBody) -> bool:
     """Sign and store the body, unless it is an unchanged definition. Return whether it was stored."""
     if not isinstance(body, TableDefinition):
-        return sign_and_store(context, tx, body, "")
+        return sign_and_store(context, tx, body, "")  # no table to name in a notice
     entry = context.tables.entry(tx, body.schema, body.table)
     body = replace(with_rules(context, tx, entry, body), raw=entry.table_class is TableClass.RAW)
     latest = schema_records.definition_by(tx, context.site, body.schema, body.table)
