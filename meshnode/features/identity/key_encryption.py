@@ -32,18 +32,21 @@ def unprotect(home: Home) -> KeysView:
 
 
 def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
-    """Write every key file under a new passphrase, or none."""
+    """Write every key file under a new passphrase, or unencrypted if it is None.
+
+    With `keyring`, the passphrase is also saved in the OS keyring, under an entry that each key file names.
+    """
     secret = None if passphrase is None else normalize_passphrase(passphrase)
     finish_renewal(home)
-    key, old_entry = home.site_key(), keyring_entry_name(home.site_key_path)
+    site_key, old_entry = home.site_key(), keyring_entry_name(home.site_key_path)
     other_paths = [path for path in (home.recovery_key_path, home.renewed_key_path) if path.exists()]
-    others = [(path, _read_secondary_key(home, path, passphrase)) for path in other_paths]
-    entry = site_text(key.site) if keyring else None
+    other_keys = [(path, _read_secondary_key(home, path, passphrase)) for path in other_paths]
+    entry = site_text(site_key.site) if keyring else None
     if entry is not None and passphrase is not None:
         os_keyring.save_passphrase(entry, passphrase)
     # The site key goes last, so an interrupted change can be repeated with the old passphrase.
-    for path, each in (*others, (home.site_key_path, key)):
-        write_key(path, each.seed, secret, entry)
+    for path, file_key in (*other_keys, (home.site_key_path, site_key)):
+        write_key(path, file_key.seed, secret, entry)
     if secret is None:
         home.passphrase.forget()
     else:

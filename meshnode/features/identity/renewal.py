@@ -47,7 +47,7 @@ async def renew(
     finish_renewal(home)
     if _read_meta(home, meta.MESH_ID) != parsed.mesh_id:
         raise UsageError("the invite is for another mesh: move this device there with `meshnode join --merge`")
-    former = _read_meta(home, meta.SITE)
+    old_site = _read_meta(home, meta.SITE)
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
     joined, addresses = await pair(parsed, key, home.config, device_name, timeout_s, tell)
     _switch_database(home, parsed, joined, addresses)
@@ -57,7 +57,7 @@ async def renew(
         Engine.open(database, environment(file), key)  # writes the manifest under the new key
     if name:
         home.change_setting("name", name)
-    site_to_retire = "" if joined.membership.retired(former) is not None else site_text(former)
+    site_to_retire = "" if joined.membership.retired(old_site) is not None else site_text(old_site)
     return IdentityView(
         site=site_text(key.site), short=short_text(key.site), name=device_name, publishing=True, former=site_to_retire
     )
@@ -99,6 +99,8 @@ def _switch_database(home: Home, invite: Invite, joined: Joined, addresses: tupl
         with database.transaction() as tx:
             for address in addresses:
                 peers.save_address(tx, invite.site, address, wall_ms())
-            for adopted in adopted_files.read_all(tx):  # a scan moves its new ids into the new site's blocks
-                if not any(each.scan for each in bindings.read_bindings(tx, adopted.no).values()):
+            for adopted in adopted_files.read_all(tx):
+                # Each site takes new row ids from its own ranges. Any scan of an adopted file switches it to the new
+                # site's, so request one unless one is already due.
+                if not any(binding.scan for binding in bindings.read_bindings(tx, adopted.no).values()):
                     bindings.set_scan(tx, adopted.no, bindings.Scan.COMPARE)

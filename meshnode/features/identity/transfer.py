@@ -87,12 +87,19 @@ def import_device(home: Home, file: Path) -> MovedView:
         raise unreadable_file(file, error) from error
     except CodecError as error:
         raise IdentityError(f"{file} is damaged or was not written by `meshnode identity export`: {error}") from error
-    parts = {part.name for part in reader.manifest.parts}
-    paths = {
+    # The database lists every adopted file, including any that the export had to leave out.
+    archived = {part.name for part in reader.manifest.parts}
+    adopted_paths = {
         archive.adopted_part(no): str(home.path / path) for no, path, *_ in read_adopted_files(database_of(home, key))
     }
-    included = [path for part, path in paths.items() if part in parts]
-    return _view(home, key, file, included, {path: NOT_IN_ARCHIVE for part, path in paths.items() if part not in parts})
+    included = [path for part, path in adopted_paths.items() if part in archived]
+    return _view(
+        home,
+        key,
+        file,
+        included,
+        {path: NOT_IN_ARCHIVE for part, path in adopted_paths.items() if part not in archived},
+    )
 
 
 def _view(home: Home, key: SiteKey, file: Path, adopted: list[str], left_out: dict[str, str]) -> MovedView:
@@ -117,7 +124,7 @@ def _rename(home: Home, temporary: Path, file: Path) -> None:
         )
         replace_file(temporary, file)
     except BaseException:
-        if not file.exists():
+        if not file.exists():  # otherwise the rename succeeded, and the device has moved
             clear_move_marker(home)
         raise
     with suppress(OSError):  # if a power cut undoes the rename, the temporary file shows that the device did not move

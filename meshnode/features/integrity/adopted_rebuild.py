@@ -71,6 +71,7 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
             db.execute("UPDATE meshnode_position SET random = randomblob(8)")
         # Capture triggers are left out, and the node installs them again.
         report.losses += copier.create_all(tx, "trigger")
+    # NOTES is the table in which those triggers record the application's writes.
     if app_file.NOTES in source.damaged or lost_synced_rows:
         report.losses.append(f"SQL writes to {path} that were not signed yet, if they were on the damaged pages")
     report.losses += [
@@ -82,7 +83,10 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
 
 
 def _restore_lost_rows(store: Tx, db: sqlite3.Connection, file: AdoptedFile, damaged: set[str]) -> bool:
-    """Put back the lost rows of synced tables before the application's triggers exist. Return whether any were lost."""
+    """Put back the lost rows of synced tables. Return whether any such table is among the `damaged` ones.
+
+    Call this before the application's triggers exist. The file's *stamp* says how far it was synced with the store.
+    """
     stamp = app_file.read_stamp(db)
     tables = [(table_no, table) for table_no, table in synced_tables(store, db, file) if table.name in damaged]
     if stamp is None or stamp.position != file.state.position:
@@ -95,5 +99,6 @@ def _restore_lost_rows(store: Tx, db: sqlite3.Connection, file: AdoptedFile, dam
             key = table.key_of(base.file_row)
             if key not in deleted and app_file.read_row(db, table, key) is None:
                 row = table.paths.in_file({name: base.file_row.get(name) for name in table.names})
+                # `blanks` fill the NOT NULL columns that do not sync, and so are not in the base.
                 insert(Tx(db, no_fault), sqlite3, table.name, row | table.blanks)
     return bool(tables)

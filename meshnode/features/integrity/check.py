@@ -72,7 +72,10 @@ def _reporting_damage(sqlite: ModuleType, findings: Findings) -> Iterator[None]:
 
 
 def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Findings, applied: RowEvents) -> None:
-    """Check the log, conflicts and blobs, and then the rows of each table that has no unfinished rewrite."""
+    """Check the log, conflicts and blobs, and then the rows of each table that has no unfinished rewrite.
+
+    `applied` starts empty. The check of the log fills it with each row's events, for the checks of the tables.
+    """
     check_log(tx, findings, key_of, applied)
     check_held(tx, findings)
     check_conflicts(tx, findings)
@@ -84,6 +87,7 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
     for entry, table in queries.registered_tables(tx):
         if not isinstance(table, ReplicatedTable):
             findings.add_difference(entry.text, "table", table)  # the reason why it cannot be opened
+        # The recorded columns must equal the actual ones, with no rebuild in progress.
         elif shapes.read(tx, table.no) != (shapes.shape_of(table), None):
             findings.add_difference(entry.text, "table", "a schema change is not applied to all rows yet: run the node")
         elif adopted_files.has_old_unsigned(tx, table.no):
@@ -95,7 +99,11 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
 
 
 class _TableChecker:
-    """Checks one replicated table against its events."""
+    """Checks one replicated table against its events.
+
+    A row's *state*, or its *clocks*, are the ranks of its last delete and of the write that won each column. A table's
+    *horizon* is the time before which its events may have been dropped.
+    """
 
     def __init__(
         self,
@@ -151,7 +159,7 @@ class _TableChecker:
             self._report_row(key_bytes, f"it has {pluralize(events, 'event')} and no clocks")
 
     def _events(self, key_bytes: bytes) -> Iterator[Event]:
-        """Yield a row's applied events at or above the table's horizon."""
+        """Yield a row's applied events from the horizon on, except those whose key is outdated or another device's."""
         for event in self._applied.of_row(self._table.no, key_bytes):
             if event.hlc >= self._entry.horizon and self._table.takes(event):
                 yield event
@@ -205,7 +213,10 @@ class _TableChecker:
         return RowState(tombstone if keeps_tombstone else None, upsert if keeps_upsert else None, columns)
 
     def _check_values(self, key_bytes: bytes, replayed: RowMerge, sql_row: tuple[Any, ...] | None) -> None:
-        """Check that the SQL row holds the winning events' values, after type affinity."""
+        """Check that the SQL row holds the winning events' values, after type affinity.
+
+        `sql_row` is None if the table lacks the row.
+        """
         if not replayed.state.exists or sql_row is None:
             if replayed.state.exists:
                 self._report_row(key_bytes, "the row exists in the log but is missing from the SQL table")
@@ -216,6 +227,7 @@ class _TableChecker:
         unknown = replayed.state.columns.keys() - values.keys()
         self._findings.assumed += len(unknown)
         # A column that no event has written shows its SQL default, which the log cannot confirm.
+        # In a row that was ever deleted, it shows NULL instead.
         defaults = self._table.shows_defaults if replayed.state.tombstone is None else ()
         unchecked = unknown | {name for name in defaults if name not in replayed.state.columns}
         for name, expected, actual in self._shadow.differences(values, sql_row):
@@ -271,7 +283,10 @@ def check_blobs(tx: Tx, findings: Findings) -> None:
 
 
 class ShadowTable:
-    """An in-memory table with the same column types as a replicated table."""
+    """An in-memory table with the same column types as a replicated table.
+
+    Writing an event's values to it shows how SQLite's type affinity would convert them.
+    """
 
     def __init__(self, sqlite: ModuleType, destination: ReplicatedTable) -> None:
         self._names = tuple(destination.columns)
@@ -295,7 +310,10 @@ class ShadowTable:
         return found
 
     def differences(self, values: Mapping[str, Any], found: tuple[Any, ...]) -> list[tuple[str, Any, Any]]:
-        """Return `(column, expected, found)` where they differ. A column missing from `values` should be null."""
+        """Compare the log's `values` with the SQL row `found`. Return `(column, expected, found)` where they differ.
+
+        A column missing from `values` should be null.
+        """
         written = tuple(map(values.get, self._names))
         if all(map(_is_same, written, found)):  # affinity does not change a stored value again
             return []
@@ -310,4 +328,5 @@ class ShadowTable:
 
 
 def _is_same(one: object, other: object) -> bool:
+    """Compare values and types, because Python treats 1 and 1.0 as equal."""
     return type(one) is type(other) and one == other

@@ -56,6 +56,7 @@ def check_adopted(tx: Tx, home: Path, findings: Findings, *, running: bool) -> N
 
 def stored_fault(tx: Tx) -> str:
     """Return what is unreadable among the store's records of adopted files, or an empty string."""
+    # The records are read only to see whether decoding them raises.
     try:
         for file in adopted_files.read_all(tx):
             read_bindings(tx, file.no)
@@ -102,7 +103,7 @@ def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator
 
 
 def shown_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
-    """Yield the base rows that the file should have."""
+    """Yield the base rows that the file should have: all except those that a conflict keeps out of it."""
     after = b""
     while page := base_rows.page(tx, table_no, after, _PAGE_ROWS):
         yield from (base for _, base in page if not base.hidden)

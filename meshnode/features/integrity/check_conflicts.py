@@ -41,6 +41,7 @@ def is_intact(tx: Tx, wanted: bytes) -> bool:
 
 
 def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
+    """Yield a description of each fault of one conflict."""
     if conflict.identifying_ranks(entry) is None:
         yield "its id does not match its two events"
     for side, whose in ((conflict.ours, "our"), (conflict.theirs, "their")):
@@ -51,10 +52,10 @@ def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -
 
 def _is_accounted_for(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool:
     """Return whether one side's event is in the log, or may have been removed deliberately."""
-    number = sites.find(tx, side.site)
-    if number is not None and event_log.contains(tx, number, hlc_of_rank(side.rank), side.event_id):
+    site_no = sites.find(tx, side.site)
+    if site_no is not None and event_log.contains(tx, site_no, hlc_of_rank(side.rank), side.event_id):
         return True
-    if side is conflict.ours and conflict.position:
+    if side is conflict.ours and conflict.position:  # a conflict stores the log position of our side only
         return removed_ranges.is_recorded(tx, conflict.position)
     return removed_ranges.any_recorded(tx)  # its position is unknown
 

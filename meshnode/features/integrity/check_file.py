@@ -57,7 +57,7 @@ def _run_integrity_check(tx: Tx, sqlite: ModuleType, findings: Findings) -> list
     try:
         return [line for (line,) in tx.execute(f"PRAGMA integrity_check({_LINES})")]
     except sqlite.Error as error:
-        if not is_row_level(error):
+        if not is_row_level(error):  # the database failed, not just this statement
             raise
     lines = []
     for (name,) in tx.execute("SELECT name FROM main.sqlite_master WHERE type = 'table' ORDER BY name").fetchall():
@@ -71,7 +71,7 @@ def _run_integrity_check(tx: Tx, sqlite: ModuleType, findings: Findings) -> list
 
 
 def _is_false_positive(tx: Tx, line: str) -> bool:
-    """Return whether the line reports a value type that the column does not contain."""
+    """Return whether a line such as "NULL value in notes.title" reports a value that the column does not contain."""
     complaint = _TYPE_COMPLAINT.match(line)
     if complaint is None or complaint[1] not in _TYPES:
         return False
@@ -84,7 +84,7 @@ def _is_false_positive(tx: Tx, line: str) -> bool:
     if column is None:
         return False
     table, name = map(quote, column)
-    types = ", ".join(repr(each) for each in _TYPES[kind])
-    found = tx.execute(f"SELECT {name} FROM main.{table} NOT INDEXED WHERE typeof({name}) IN ({types})")  # noqa: S608
+    types = ", ".join(repr(type_name) for type_name in _TYPES[kind])
+    suspect_values = tx.execute(f"SELECT {name} FROM main.{table} NOT INDEXED WHERE typeof({name}) IN ({types})")  # noqa: S608
     # Text in a numeric column is an error only if it could be converted to a number.
-    return not any(kind != "TEXT" or (isinstance(value, str) and reads_as_number(value)) for (value,) in found)
+    return not any(kind != "TEXT" or (isinstance(value, str) and reads_as_number(value)) for (value,) in suspect_values)

@@ -46,8 +46,10 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
     Each readable applied event is added to `applied`.
     """
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
-    names = {no: (schema, name) for no, schema, name in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
-    newest, last = Hlc(0, 0), 0
+    table_names = {
+        no: (schema, name) for no, schema, name in tx.execute("SELECT no, schema, name FROM meshnode_tables")
+    }
+    newest_hlc, last_position = Hlc(0, 0), 0
     rewound_at = meta.read_counter(tx, meta.REWOUND_AT)
     counts = _Counts()
     for (position, site_no, physical, logical, prefix, table_no, state, data), opened in _verified_rows(
@@ -55,12 +57,12 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
     ):
         findings.events += 1
         counts.add(position, site_no, table_no, state)
-        if position > last + 1:
-            _check_gap(tx, findings, last, position)
-        last = position
+        if position > last_position + 1:
+            _check_gap(tx, findings, last_position, position)
+        last_position = position
         site = sites.site_of(tx, site_no)
         hlc = Hlc(from_sql(physical), from_sql(logical))
-        row = UncheckedLogRow(site, hlc, prefix, names.get(table_no), data)
+        row = UncheckedLogRow(site, hlc, prefix, table_names.get(table_no), data)
         # An event that failed may still be sound, if its signer is no longer known.
         event, fault = _check_labels(row, opened) if isinstance(opened, Event) else check_log_row(row, mesh_id, key_of)
         if state == event_log.APPLIED and (readable := event or _parse_unverified(row.data)):
@@ -69,14 +71,14 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup, applied: RowEvents)
             fault = _UNINDEXED
         # Events from before a clock recovery may be ahead of the clock, which was set back on purpose.
         if event is not None and position >= rewound_at:
-            newest = max(newest, hlc)
+            newest_hlc = max(newest_hlc, hlc)
         if fault:
             findings.add_difference("", f"log position {position}", fault)
             is_intact = fault in (_MISLABELLED, _UNINDEXED)
             append_bounded(findings.repairable.mislabelled if is_intact else findings.repairable.damaged, position)
     applied.flush()
     counts.check(tx, findings)
-    _check_log_end(tx, findings, newest, last)
+    _check_log_end(tx, findings, newest_hlc, last_position)
 
 
 def _check_log_end(tx: Tx, findings: Findings, newest: Hlc, last: int) -> None:
@@ -131,6 +133,7 @@ def _batches(tx: Tx) -> Iterator[list[tuple[Any, ...]]]:
 
 
 def _check_labels(row: UncheckedLogRow, event: Event) -> tuple[Event, str]:
+    """Return the event and a description of the fault, which is "" if the row's labels match the event."""
     stored = (row.site, row.hlc, row.prefix, row.table)
     if stored != (event.site, event.hlc, stored_events.id_prefix(event.event_id), (event.schema, event.table)):
         return event, _MISLABELLED
@@ -138,7 +141,7 @@ def _check_labels(row: UncheckedLogRow, event: Event) -> tuple[Event, str]:
 
 
 def _check_gap(tx: Tx, findings: Findings, before: int, position: int) -> None:
-    """Report missing positions that were not deliberately removed."""
+    """Report the positions strictly between two log positions, unless their events were deliberately removed."""
     for first, last in removed_ranges.unrecorded(tx, before + 1, position - 1):
         where = f"log position {first}" if first == last else f"log positions {first} to {last}"
         subject = "the event is" if first == last else "the events are"
@@ -162,8 +165,8 @@ class _Counts:
     def check(self, tx: Tx, findings: Findings) -> None:
         """Compare with the stored counters."""
         stored = event_counts.read_all(tx)
-        found = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
-        wrong = [part for part in found.keys() | stored.keys() if found.get(part) != stored.get(part)]
+        recounted = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
+        wrong = [part for part in recounted.keys() | stored.keys() if recounted.get(part) != stored.get(part)]
         if wrong:
             findings.repairable.log_counts_wrong = True
             recorded = sum(events for events, _ in stored.values())
@@ -189,13 +192,13 @@ def _parse_unverified(data: bytes) -> Event | None:
 
 
 def check_held(tx: Tx, findings: Findings) -> None:
-    """Recount the held events, whose counters limit each site's disk usage (profile §6)."""
+    """Recount the events that wait for a missing table. Their counters limit each site's disk usage (profile §6)."""
     counters_sql = "SELECT site_no, table_no, events, bytes FROM meshnode_held WHERE events > 0"
-    found = {(site, table): (events, size) for site, table, events, size in tx.execute(held.COUNT_SQL)}
+    recounted = {(site, table): (events, size) for site, table, events, size in tx.execute(held.COUNT_SQL)}
     recorded = {(site, table): (events, size) for site, table, events, size in tx.execute(counters_sql)}
-    for group in sorted(found.keys() | recorded.keys()):
-        if found.get(group) != recorded.get(group):
+    for group in sorted(recounted.keys() | recorded.keys()):
+        if recounted.get(group) != recorded.get(group):
             findings.repairable.held_counts_wrong = True
             findings.add_difference(
-                "", f"held events of group {group}", f"{found.get(group)} held, {recorded.get(group)} recorded"
+                "", f"held events of group {group}", f"{recounted.get(group)} held, {recorded.get(group)} recorded"
             )

@@ -78,6 +78,7 @@ def _table_faults(tx: Tx, sqlite: ModuleType) -> Iterator[str]:
     for name, columns in _expected_schema(sqlite).items():
         if name not in present or _columns(tx, name)[: len(columns)] != columns:
             yield f"{name} is missing or altered"
+        # An index has no `columns`. A fault here forces a rebuild, so tables with a cheaper repair are skipped.
         elif columns and name not in _REPAIRED_IN_PLACE:
             sql = f"SELECT 1 FROM {name} WHERE {mistyped(tx, name)} LIMIT 1"  # noqa: S608
             if tx.execute(sql).fetchall():
@@ -105,6 +106,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
     sql = "SELECT 1 FROM meshnode_rows WHERE table_no NOT IN (SELECT no FROM meshnode_tables) LIMIT 1"
     if tx.execute(sql).fetchall():
         yield "rows belong to a table that is not listed"
+    # Each counter must exceed the highest number already in use, which `sql` selects.
     for name, sql in _SEQUENCES:
         if meta.read_counter(tx, name) <= (tx.execute(sql).fetchone()[0] or 0):
             yield f"the counter {name} is too low"

@@ -84,7 +84,7 @@ def _can_send(tx: Tx, stream: Stream) -> bool:
     outbound_stream.has_older_frames(tx, stream)
     backfills.pending(tx, stream)
     outbound = outbound_stream.read_outbound(tx, stream)
-    if outbound is None:
+    if outbound is None:  # a stream without cursors must have no frames either
         return not outbound_stream.frame_sizes(tx, stream)
     staged = outbound_stream.read_staged(tx, stream, outbound)
     outbound_stream.read_frames(tx, stream, staged)
@@ -102,6 +102,7 @@ def _can_receive(tx: Tx, stream: Stream) -> bool:
 
 
 def _damaged_requests(tx: Tx) -> list[tuple[bytes, int]]:
+    """Return the id and peer number of each stored history request that is unreadable or under the wrong id."""
     return [
         (request_id, peer_no)
         for request_id, peer_no, body in history_requests.requests(tx)

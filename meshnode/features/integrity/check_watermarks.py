@@ -61,7 +61,11 @@ class WatermarkChecker:
             self._check_group(group, name, held.get((group.site_no, group.table_no), []))
 
     def _check_group(self, group: Group, name: GroupName, held: list[tuple[Hlc, int]]) -> None:
-        """Report each piece of evidence that a group's watermark has passed an event that was not applied."""
+        """Report each piece of evidence that a group's watermark has passed an event that was not applied.
+
+        `group.applied` is the watermark. `held` has the clock and log position of each event up to it that still waits
+        for its table.
+        """
         site, schema, table = name
         claims = f"it claims {clock_text(group.applied)}"
         faults = []
@@ -115,6 +119,7 @@ class WatermarkChecker:
         return None if row[0] is None else int(row[0])
 
     def _group_name(self, group: Group) -> GroupName | None:
+        """Return a group's author, schema and table name, or None if its site or table number is unknown."""
         site = self._sites.get(group.site_no)
         if site is None:
             return None

@@ -55,12 +55,14 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
     if not path.exists() and (home.path / DATABASE).exists():
         raise StoreError(f"{path} is missing, but the home has a database: remove `database` from config.toml")
     try:
-        if not path.exists() and _sibling(home.database_path, ".rescued").exists():  # killed before `relink`
+        # An earlier repair saved a database that was deleted while open, and was killed before moving the copy back.
+        if not path.exists() and _sibling(home.database_path, ".rescued").exists():
             relink(home.database_path)
     except OSError as error:
         raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
 
     def fill(pages: Pages, draft: Path) -> SalvageReport:
+        # The manifest, a small file in the home, supplies the settings and schema if their pages are unreadable.
         pragmas = pages.pragmas() or manifest.pragmas
         pages.encoding = str(pragmas.get("encoding", pages.encoding))
         file = encrypted_file(draft, key) if pages.key or manifest.encrypted else DatabaseFile(draft)
@@ -201,7 +203,10 @@ def _open_or_empty(path: Path) -> BinaryIO:
 
 
 def _build(path: Path, copy: Path, key: SiteKey, fill: Fill, marker: str) -> SalvageReport:
-    """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has."""
+    """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has.
+
+    `fill` builds it from the copy's pages. `marker` is a table by which the old database is recognized.
+    """
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _open_or_empty(copy) as old, _open_or_empty(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())
@@ -250,6 +255,7 @@ def _install(old: BinaryIO | None, path: Path) -> None:
         else:
             old.close()  # Windows cannot delete an open file
     _remove(path)
+    # Destroy the old file's header, unless a hard link still leads to it.
     if old is not None and not old.closed and not os.fstat(old.fileno()).st_nlink:
         old.seek(0)
         old.write(bytes(_BLOCK_BYTES))  # a program waiting for the lock must fail, not write to the unlinked file

@@ -85,7 +85,7 @@ class Findings(msgspec.Struct):
         self.add_difference("", where, what)
 
     def add_difference(self, table: str, where: str, what: str) -> None:
-        """Note a difference."""
+        """Count a difference, and list it if there is room. `table` is "" if it concerns no single table."""
         self.count += 1
         if len(self.differences) < DIFFERENCES_NAMED:
             self.differences.append(Difference(table, where[:200], what[:300]))

@@ -56,8 +56,8 @@ class Pages:
         self._wal = wal
         self._page_size = size
         self.key = key  # None for a file that is not encrypted
-        self._frames, committed = _wal_index(wal, size)
-        self.count = committed or -(-file.seek(0, 2) // size)  # rounded up, for a truncated last page
+        self._frames, pages_at_last_commit = _wal_index(wal, size)
+        self.count = pages_at_last_commit or -(-file.seek(0, 2) // size)  # rounded up, for a truncated last page
         self._usable_size = size - _IV_BYTES - _MAC_BYTES if key else size
         self._mac_key = self._find_mac_key(key) if key else None
         self._header = self._read_header()
@@ -92,14 +92,15 @@ class Pages:
         if not self._header:
             return None
         trunk, expected = struct.unpack_from(">II", self._header, 32)
-        found: set[int] = set()
+        free_pages: set[int] = set()
+        # Each trunk page holds the number of the next trunk, or 0, and a list of further free pages.
         with suppress(struct.error):
-            while trunk and trunk not in found:
-                found.add(trunk)
+            while trunk and trunk not in free_pages:
+                free_pages.add(trunk)
                 data = self._read(trunk)
                 trunk, leaves = struct.unpack_from(">II", data)
-                found.update(struct.unpack_from(f">{leaves}I", data, 8))
-        return found if len(found) == expected else None
+                free_pages.update(struct.unpack_from(f">{leaves}I", data, 8))
+        return free_pages if len(free_pages) == expected else None
 
     def tree_page(self, no: int) -> TreePage | None:
         """Return a b-tree page, or None if the page is not one."""
@@ -122,6 +123,7 @@ class Pages:
 
     def cells(self, page: TreePage) -> Iterator[Cell | None]:
         """Yield the rows on a page, with None for each unreadable one."""
+        # The interior pages of a rowid table hold only pointers. Those of an index also hold rows.
         for at in page.cells if page.kind != _TABLE_INTERIOR else ():
             try:
                 yield self._decode_cell(page, at)
@@ -175,13 +177,14 @@ class Pages:
         return {*range(1, min(self.count, _SAMPLE_PAGES) + 1), *spread}
 
     def _read_header(self) -> bytes:
+        """Return the SQLite file header, or b"" if it is damaged."""
         header = self._read(1)[:_HEADER_BYTES]
         # Bytes 21 to 23 are the payload fractions, which are the same in every SQLite file.
         valid = len(header) == _HEADER_BYTES and header.startswith(_MAGIC) and header[21:24] == b"\x40\x20\x20"
         return header if valid else b""
 
     def _read_raw(self, no: int) -> bytes:
-        """Return a page as it is on disk, from the WAL if that has a newer version."""
+        """Return a page as it is on disk, from the WAL if that has a newer version, or b"" if there is no such page."""
         if not 0 < no <= self.count:
             return b""
         file, offset = (self._wal, self._frames[no]) if no in self._frames else (self._file, (no - 1) * self._page_size)
@@ -251,7 +254,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _decode_record(payload: bytes, encoding: str) -> list[Any]:
-    """Decode the values of a row (§2.1)."""
+    """Decode the values of a row: a header with each value's serial type, followed by the values (§2.1)."""
     header_end, at = _varint(payload, 0)
     values, start = [], header_end
     while at < header_end:

@@ -51,11 +51,12 @@ def reconstruct(context: Context, tx: Tx, row: SurvivingRow, rank: Rank) -> Even
 
     Signing is deterministic and a rank includes the event's hash, so guesses can be signed until one matches.
     """
-    if context.key is None or split_clock(rank)[2] != context.site:
+    if context.key is None or split_clock(rank)[2] != context.site:  # [2] is the author
         return None
     values = {name: value for name, (value, _) in (row.shown or {}).items() if row.state.columns.get(name) == rank}
     # SQLite stores True and False as 1 and 0.
     booleans = {name: bool(value) if value in (0, 1) else value for name, value in values.items()}
+    # A delete has None for its columns.
     payloads = (None,) if rank == row.state.tombstone else (values, booleans)
     ancestries = _likely_ancestry(context, tx, row, rank, values)
     guesses = ((ancestry, columns) for ancestry in ancestries for columns in payloads)
@@ -95,6 +96,7 @@ def _likely_ancestry(
         change = LocalChange(row.entry.schema, row.entry.name, row.key, values)
         if not (earlier or table.merge_rules):
             return  # there was nothing to replace
+        # A view says what the author had seen and edited. `edits=None` means every column, and the default none.
         for view in (API_VIEW, View(edits=None), View()):
             yield AncestryWriter(context, tx, OwnRange(start), view).cell_after(row.entry, table, earlier, change)
 
@@ -108,15 +110,16 @@ def replay(context: Context, tx: Tx, events: Sequence[Event]) -> None:
 def restore_own_events(context: Context, keys: Sequence[tuple[int, bytes]]) -> None:
     """Put the lost own events of these rows back into the log; rows are given by table number and key bytes."""
     with context.transaction() as tx:
-        found = filter(None, (_load(context, tx, *key) for key in dict.fromkeys(keys)))
-        events = [
-            event for row in found for rank in row.state.ranks() if (event := reconstruct(context, tx, row, rank))
-        ]
+        rows = filter(None, (_load(context, tx, *key) for key in dict.fromkeys(keys)))
+        events = [event for row in rows for rank in row.state.ranks() if (event := reconstruct(context, tx, row, rank))]
         replay(context, tx, sorted(events, key=lambda event: event.rank))
 
 
 def _load(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> SurvivingRow | None:
-    """Return a row's state and SQL values, or None if it is unreadable or its table does not show it."""
+    """Return a row's state and SQL values.
+
+    Return None if its table is unusable, its key or state is invalid, or a constraint keeps it out of the table.
+    """
     entry = context.tables.numbered(tx, table_no)
     destination = context.destination(tx, entry)
     if destination is None or (key := key_of(destination, key_bytes)) is None:

@@ -61,7 +61,7 @@ class RepairJob:
     def _repair_log(self, tx: Tx) -> None:
         """Remove what is damaged, ask peers for the history again, and correct the counters that depend on the log."""
         context, damage = self._context, self._damage
-        for position in damage.mislabelled:
+        for position in damage.mislabelled:  # intact events whose indexed columns are wrong
             _restore_log_columns(context, tx, position)
         if damage.damaged or damage.gaps:
             abandon(context, tx)  # rebuilds in progress may have read the events that are removed here
@@ -122,10 +122,11 @@ class _RowRepair(Rebuild):
 
         def stays(rank: Rank) -> bool:
             hlc, site, event_id = hlc_of_rank(rank), rank[16:32], rank[32:]
-            number = context.sites.find(tx, site)
-            if number is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
+            site_no = context.sites.find(tx, site)
+            # The author is unknown, the time is in the future, or the author was not allowed to write then.
+            if site_no is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
                 return False  # no such event can have been applied here
-            return hlc < horizon or not event_log.contains(tx, number, hlc, event_id)
+            return hlc < horizon or not event_log.contains(tx, site_no, hlc, event_id)
 
         return partial_state(state, stays)
 
@@ -141,7 +142,10 @@ def _restore_log_columns(context: Context, tx: Tx, position: int) -> None:
 
 
 def _is_readable(tx: Tx, entry: TableEntry, table_no: int, key_bytes: bytes) -> bool:
-    """Return whether a row can be recomputed. Drop unreadable clocks if the log has the full history."""
+    """Return whether a row can be recomputed, deleting its stored state if that is unreadable.
+
+    If events may have been evicted, the log cannot replace that state. It is then kept, and the result is False.
+    """
     try:
         row_states.load(tx, table_no, [key_bytes])
     except CorruptStateError:

@@ -64,11 +64,15 @@ async def repair_running(
     in_place: Callable[[], Awaitable[CheckReport]],
     suspended: Callable[[], AbstractAsyncContextManager[None]],
 ) -> CheckReport:
-    """Repair the home of a running node, which is `suspended` while its file is replaced."""
+    """Repair the home of a running node, which is `suspended` while its file is replaced.
+
+    `in_place` runs the repair that needs no new file.
+    """
     key = storage.engine.context.key
     assert key is not None
 
     async def replace_file() -> SalvageReport:
+        # If the file was deleted while open, only the node's connection can still read it. Copy it before closing.
         rescued = await storage.write(lambda engine: rescue_unlinked(engine.context.db))
         async with suspended():
             if rescued:
@@ -121,7 +125,7 @@ def _load_manifest(home: Home, key: SiteKey) -> Manifest:
 
 
 def _needs_rebuild(home: Home, key: SiteKey) -> bool:
-    """Examine the database read-only, because writing to a damaged file spreads the damage."""
+    """Return whether the file must be rebuilt. This only reads, because writing to a damaged file spreads damage."""
     path = home.database_path
     if not path.exists() or not path.stat().st_size:
         return True  # SQLite would delete the WAL of an empty file
@@ -150,14 +154,16 @@ def _is_foreign(tx: Tx, key: SiteKey) -> bool:
 
 
 async def _rejoin(home: Home, key: SiteKey, manifest: Manifest, text: str) -> Manifest:
-    """Pair again under the existing site key, to fetch the membership records."""
+    """Pair again with the invite `text` and the existing key. Return the manifest plus the fetched membership."""
     from meshnode.features.pairing.invite_join import pair  # loads QUIC
 
     invite = parse_invite_untrusted(text)
     if manifest.mesh_id not in (b"", invite.mesh_id):
         raise UsageError("the invite is for another mesh: run `meshnode invite` on a member of this device's mesh")
-    joined, found = await pair(invite, key, home.config, home.config.name, _PAIRING_TIMEOUT_S, lambda _text: None)
-    addresses = [{"site": invite.site, "address": address, "last_ok_ms": wall_ms()} for address in found]
+    joined, inviter_addresses = await pair(
+        invite, key, home.config, home.config.name, _PAIRING_TIMEOUT_S, lambda _text: None
+    )
+    addresses = [{"site": invite.site, "address": address, "last_ok_ms": wall_ms()} for address in inviter_addresses]
     return replace(
         manifest,
         mesh_id=invite.mesh_id,

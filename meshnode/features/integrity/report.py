@@ -19,20 +19,23 @@ ROUNDS: Final = 3  # rows that depend on damaged events are found only after tho
 async def check_and_repair(
     storage: Storage, check: Callable[[], Awaitable[Findings]], reconnect: Callable[[], Awaitable[None]]
 ) -> CheckReport:
-    """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead."""
+    """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead.
+
+    `reconnect` reopens the peer connections, which is needed after streams were reset or events were lost.
+    """
     from meshnode.features.integrity.reconstruct import restore_own_events
     from meshnode.features.integrity.repair import RepairJob  # loads the engine
 
-    first = found = await check()
-    if found.needs_rebuild:
+    initial = findings = await check()
+    if findings.needs_rebuild:
         raise DamagedError(
-            f"the database {storage.file.path} must be rebuilt ({found.differences[0].what}): stop the program that "
+            f"the database {storage.file.path} must be rebuilt ({findings.differences[0].what}): stop the program that "
             f"runs this node, then {REPAIR_ADVICE}"
         )
-    for _ in range(ROUNDS):
-        if not found.repairable:
+    for _ in range(ROUNDS):  # removing a damaged event can reveal rows that depended on it
+        if not findings.repairable:
             break
-        damage = found.repairable
+        damage = findings.repairable
         job = await storage.write(lambda engine, damage=damage: RepairJob(engine.context, damage))  # type: ignore[misc]
         while await storage.write(lambda _, job=job: job.step()):  # type: ignore[misc]
             pass
@@ -43,8 +46,8 @@ async def check_and_repair(
             await storage.transact(lambda _, tx, no=no: adopted_files.request_reconciliation(tx, no))  # type: ignore[misc]
         if damage.streams or damage.gaps or damage.damaged:
             await reconnect()
-        found = await check()
-    return view_of(found, first)
+        findings = await check()
+    return view_of(findings, initial)
 
 
 def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
@@ -58,6 +61,7 @@ def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
         given=found.assumed,
         count=found.count,
         differences=_views(found.differences),
+        # Only the first few differences are listed, so the counts may show more repairs than `repaired` does.
         mended=max(before.count - found.count, len(repaired)) if before else 0,
         mendings=_views(repaired),
         mendable=bool(found.repairable) or found.needs_rebuild or found.damaged_files,

@@ -69,7 +69,10 @@ class SalvageReport:
 
 
 class Rebuilder:
-    """One rebuild. `progress` is called with the number of events verified so far."""
+    """One rebuild. `progress` is called with the number of events verified so far.
+
+    `_source` reads the damaged file, and `_source.damaged` collects the names of the tables that may have lost rows.
+    """
 
     def __init__(
         self,
@@ -117,8 +120,8 @@ class Rebuilder:
         stored: dict[str, Any] = {}
         for row in self._source.rows(tx, "meshnode_meta", verified=True):
             stored.setdefault(row["name"], row.get("value"))
-        for name, known in ((meta.MESH_ID, self._manifest.mesh_id), (meta.FOUNDER, self._manifest.founder)):
-            value = known or stored.get(name)
+        for name, in_manifest in ((meta.MESH_ID, self._manifest.mesh_id), (meta.FOUNDER, self._manifest.founder)):
+            value = in_manifest or stored.get(name)
             if type(value) is not bytes:
                 raise StoreError(_NO_MEMBERSHIP)
             meta.write(tx, name, value)
@@ -130,7 +133,9 @@ class Rebuilder:
                 meta.write(tx, name, stored[name])
                 validate(tx)
         meta.write_clock(tx, max(meta.read_clock(tx), Hlc(self._manifest.clock_limit_ms, 0)))
-        if not self._manifest.clock_limit_ms:  # even a readable clock may predate lost commits
+        # Without the manifest's upper bound, the stored clock may predate lost events. Advance it in random strides, so
+        # that new events do not reuse their HLCs.
+        if not self._manifest.clock_limit_ms:
             start_stride(tx, self._env)
         # Skip past every position that a subscriber may hold, so that it reloads instead of missing changes.
         meta.write(tx, meta.NEXT_CHANGE, self._env.wall_ms() * 1000 + 1)
@@ -164,6 +169,7 @@ class Rebuilder:
             )
         if SCHEMA in self._source.damaged and not self._manifest.schema:
             self._report_loss("table definitions may be missing: add them again with `meshnode table add`")
+        # With no manifest and no readable page, nothing says whether the file was encrypted.
         if not (self._manifest.schema or self._manifest.encrypted or self._source.pages.is_readable()):
             self._report_loss(
                 "the encryption setting, so the new database is not encrypted: to encrypt it, run "
@@ -180,6 +186,7 @@ class Rebuilder:
                 tx.execute("UPDATE meshnode_tables SET renames = ? WHERE no = ?", (saved.get(number), number))
 
     def _restore_records(self, context: Context, tx: Tx) -> None:
+        """Verify and store the membership and schema records. Raises StoreError if they do not name this device."""
         stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))
         schema = (row.get("record") for row in self._source.rows(tx, "meshnode_schema_records", verified=True))
         records = [data for data in chain(self._manifest.records, stored, schema) if type(data) is bytes]
@@ -199,7 +206,7 @@ class Rebuilder:
         self._restore_history_gaps(context, tx, reasons)
         context.notices = NoticeBuffer()  # the replay only repeats old notices
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
-        bundles.mark_exported(tx, context.next_position - 1)
+        bundles.mark_exported(tx, context.next_position - 1)  # any peer may already have these events
         replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
         meta.write(tx, meta.LOST_UNTIL, self._env.wall_ms())
         for entry in context.tables.known(tx):
@@ -220,6 +227,7 @@ class Rebuilder:
             history_gaps.record_loss(tx, max(context.clock.physical, self._env.wall_ms()))
 
     def _describe_log(self, tally: LogTally) -> None:
+        """Add the numbers of salvaged and lost events to the report."""
         self._report.summary = f"salvaged {pluralize(tally.read, 'event')}"
         if tally.reconstructed:
             self._report.summary += f" and reconstructed {tally.reconstructed:,} more from their rows"
@@ -237,7 +245,10 @@ class Rebuilder:
             )
 
     def _restore_tables(self, context: Context, tx: Tx, copied: dict[str, int]) -> None:
-        """Restore each table's recorded columns and horizon, and report the damaged tables that no peer can refill."""
+        """Restore each table's recorded columns and horizon, and report the damaged tables that no peer can refill.
+
+        `copied` has the number of rows salvaged per table. A *horizon* is the time before which events are dropped.
+        """
         entries = {entry.no: entry for entry in context.tables.known(tx)}
         for number, shape in self._manifest.former_shapes.items():  # or a released file could not be adopted again
             tx.execute("UPDATE meshnode_tables SET shape = ? WHERE no = ? AND NOT registered", (shape, number))
@@ -269,7 +280,11 @@ class Rebuilder:
                 shapes.write_progress(tx, row["no"], progress._replace(top=top))
 
     def _restore_conflicts(self, context: Context, tx: Tx) -> None:
-        """Copy the readable conflicts, with the user's decisions, over those that replaying the log has produced."""
+        """Copy the readable conflicts, with the user's decisions, over those that replaying the log has produced.
+
+        A conflict is *derived* if it follows from the ancestry in the log's events. The others are taken only from the
+        damaged file.
+        """
         last_change = conflict_store.last_change(tx)
         tx.execute("DELETE FROM meshnode_conflicts WHERE NOT derived")
         for row in self._source.rows(tx, "meshnode_conflicts"):
@@ -295,12 +310,13 @@ class Rebuilder:
         source = self._source
         salvage_adopted.restore_files(context, tx, source, self._manifest)
         salvage_adopted.restore_file_conflicts(context, tx, source)
+        # An older database format has no table `meshnode_files`, so its absence is no loss.
         predates_files = ("table", "meshnode_files") not in source.schema and SCHEMA not in source.damaged
         if self._is_lost("meshnode_adopted") or (self._is_lost("meshnode_files") and not predates_files):
             self._report_loss("the list of adopted tables: if there were any, run `meshnode adopt` again")
         if adopted_files.read_all(tx) and "meshnode_file_conflicts" in source.damaged:
             self._report_loss("conflicts of adopted files may be missing, with the values that only they had")
-        if adopted_files.has_old_adoption(tx):
+        if adopted_files.has_old_adoption(tx):  # up to format 7, the store lived inside the adopted file
             salvage_adopted.restore_old_queue(context, tx, source)
             if "meshnode_captured" in source.damaged:
                 self._report_loss(
@@ -312,7 +328,7 @@ class Rebuilder:
         # Triggers come last: they already fired when the restored rows were first written.
         self._report.losses += self._copier.create_all(tx, "trigger")
         for _, table in queries.registered_tables(tx):
-            if not isinstance(table, str):
+            if not isinstance(table, str):  # a string says why the table cannot be opened
                 search_index.rebuild(tx, table)
         catalog.write_seen(tx, catalog.read_now(tx))
         tx.execute("DELETE FROM meshnode_changes")

@@ -30,6 +30,7 @@ def restore_files(context: Context, tx: Tx, source: Salvage, manifest: Manifest)
     in_manifest = {row["no"]: row for row in manifest.rows.get("meshnode_files", ())}
     for no, row in (stored | in_manifest).items():  # the manifest is authenticated, so its path and options win
         state = _reset_state(stored.get(no, {}))
+        # An entry with unreadable state that the manifest's list lacks is taken to be a product of the damage.
         is_garbage = not state and "meshnode_files" in manifest.rows and no not in in_manifest
         try:
             decode_options(row["options"])
@@ -67,20 +68,22 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
 
 def restore_file_conflicts(context: Context, tx: Tx, source: Salvage) -> None:
     """Copy the readable conflicts of adopted files, which may have the only copy of a value."""
-    known = {entry.no for entry in context.tables.known(tx)}
-    change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
+    table_nos = {entry.no for entry in context.tables.known(tx)}
+    next_change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
     damaged = f"SELECT 1 FROM meshnode_file_conflicts WHERE id = ? AND ({mistyped(tx, 'meshnode_file_conflicts')})"  # noqa: S608
     for row in source.rows(tx, "meshnode_file_conflicts"):
         try:
             with tx.savepoint():
-                is_stored = row["table_no"] in known and insert(tx, context.env.sqlite, "meshnode_file_conflicts", row)
+                is_stored = row["table_no"] in table_nos and insert(
+                    tx, context.env.sqlite, "meshnode_file_conflicts", row
+                )
                 if not is_stored or tx.execute(damaged, (row["id"],)).fetchall():
                     raise ValueError("damaged conflict")
                 (conflict,) = file_conflicts.find_by_prefix(tx, row["id"].hex())
-                change = max(change, conflict.change + 1)
+                next_change = max(next_change, conflict.change + 1)
         except UNREADABLE:
             source.damaged.add("meshnode_file_conflicts")
-    meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change)
+    meta.write(tx, meta.NEXT_CONFLICT_CHANGE, next_change)
 
 
 def restore_old_queue(context: Context, tx: Tx, source: Salvage) -> None:
@@ -112,6 +115,7 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
             kept = f"temp.meshnode_kept_{table.no}"
             key = ", ".join(quote(column.name) for column in table.key)
             tx.execute(
+                # Undo the block's writes to rows that the application had deleted (`gone`) or written.
                 f"DELETE FROM {table.quoted} WHERE {_queued_condition(table, 'gone')}"  # noqa: S608
                 f" OR ({key}) IN (SELECT {key} FROM {kept})"
             )
@@ -121,6 +125,7 @@ def keeping_unsigned_rows(context: Context) -> Iterator[None]:
 
 
 def _old_tables(context: Context, tx: Tx) -> list[ReplicatedTable]:
+    """Return the usable tables that were adopted under the old layout."""
     numbers = [no for (no,) in tx.execute("SELECT table_no FROM meshnode_adopted").fetchall()]
     return [table for no in numbers if (table := context.destination(tx, context.tables.numbered(tx, no)))]
 

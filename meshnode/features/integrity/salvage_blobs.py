@@ -40,11 +40,12 @@ def refill_values(context: Context, tx: Tx) -> None:
 
 def _recreate_lost_entries(tx: Tx) -> None:
     """Recreate lost blob entries by hashing their chunks. If a chunk is lost too, no event will match the hash."""
-    found = tx.execute(
+    orphans = tx.execute(
         "SELECT blob_no, total(length(data)) FROM meshnode_blob_chunks"
         " WHERE blob_no NOT IN (SELECT no FROM meshnode_blobs) GROUP BY blob_no"
     )
-    for number, size in found.fetchall():
+    for number, size in orphans.fetchall():
         blob = Blob.of_digests(content.listed_digests(tx, number), int(size))
         sql = "INSERT INTO meshnode_blobs (no, hash, size, missing) VALUES (?, ?, ?, 0)"
+        # Hashes are unique. A duplicate gets none, like any blob that is being removed.
         tx.execute(sql, (number, None if content.find(tx, blob) else blob.hash, blob.size))

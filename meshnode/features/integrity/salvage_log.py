@@ -60,9 +60,12 @@ class LogSalvage:
             has_lost_values = row.state.exists and row.shown is None and row.entry.text in self._source.damaged
             if not has_lost_values:  # otherwise its clocks would make the refetched events look already applied
                 row_states.save(self._tx, [stored])
-                row_heads.set_sole_run(self._tx, stored[0], b"")  # the state may name events that were not replayed
+                # The state may name events that were not replayed, so stop assuming that one author wrote the whole
+                # table (`stored[0]`) without gaps.
+                row_heads.set_sole_run(self._tx, stored[0], b"")
 
     def _read_events(self) -> None:
+        """Queue each event of the damaged log for the replay, if its signature is valid."""
         context = self._context
         for row in self._source.rows(self._tx, "meshnode_log", verified=True):
             data = stored_events.unpack(bytes(row["event"])) if isinstance(row.get("event"), bytes) else b""
@@ -98,6 +101,7 @@ class LogSalvage:
             except UNREADABLE:
                 self._source.damaged.add("meshnode_rows")
                 continue
+            # Skip keys that no longer fit the table, garbled ranks, and rows erased with `forget`.
             if key is not None and plausible and not held.is_forgotten(tx, destination.no, row["key"]):
                 shown = rematerializer.shown([key[column.name] for column in destination.key])
                 yield SurvivingRow(entry, key, state, shown), stored
@@ -114,13 +118,14 @@ class LogSalvage:
             if author != self._context.site or "meshnode_log" not in self._source.damaged:
                 continue
             if self._tx.execute("SELECT 1 FROM meshnode_salvaged WHERE rank = ?", (rank,)).fetchall():
-                continue
+                continue  # the event is not lost
             if event := reconstruct(self._context, self._tx, row, rank):
                 self._tally.reconstructed += self._stage(event)
             else:
                 self._tally.own_missing += 1
 
     def _replay(self) -> None:
+        """Replay the queued events in batches of bounded size."""
         batch: list[Event] = []
         size = 0
         for (data,) in self._tx.execute("SELECT event FROM meshnode_salvaged ORDER BY rank"):

@@ -38,7 +38,7 @@ class Salvage:
         self._trees = {SCHEMA: self._walk(1, has_rowids=True)}
         self.schema = self._read_schema(known)
         for each in self.schema.values():
-            if each.root:
+            if each.root:  # views, triggers and virtual tables have no pages
                 has_rowids = each.type == "table" and not _WITHOUT_ROWID.search(each.sql or "")
                 self._trees[each.name] = self._walk(each.root, has_rowids=has_rowids)
         if ("table", "meshnode_meta") not in self.schema:  # an empty file has taken the database's place
@@ -119,6 +119,7 @@ class Salvage:
 
 def insert(tx: Tx, sqlite: ModuleType, table: str, row: Mapping[str, Any]) -> bool:
     """Insert one salvaged row; return False if the table rejects it."""
+    # Text that is not valid UTF-8 is bound as bytes, and would become a blob without the cast.
     places = ", ".join("CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?" for value in row.values())
     sql = f"INSERT OR ABORT INTO main.{quote(table)} ({', '.join(map(quote, row))}) VALUES ({places})"  # noqa: S608
     return not attempt(tx, sqlite, sql, list(row.values()))
@@ -128,7 +129,7 @@ def attempt(tx: Tx, sqlite: ModuleType, sql: str, parameters: Sequence[Any] = ()
     """Run a statement and return why SQLite rejected it, or "". Errors of the disk are raised."""
     try:
         tx.execute(sql, parameters)
-    except (sqlite.ProgrammingError, sqlite.Warning, ValueError) as error:
+    except (sqlite.ProgrammingError, sqlite.Warning, ValueError) as error:  # Python's driver rejected it first
         return str(error)
     except sqlite.Error as error:
         if not is_row_level(error):

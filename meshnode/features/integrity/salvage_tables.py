@@ -28,10 +28,10 @@ class TableCopier:
         copied = {}
         tx.execute("PRAGMA ignore_check_constraints = ON")
         tables = self._objects("table")
-        derived, shadows = search_index.derived_tables(table.name for table in tables)
-        for table in (each for each in tables if each.name not in shadows):
+        search_tables, created_by_fts5 = search_index.derived_tables(table.name for table in tables)
+        for table in (each for each in tables if each.name not in created_by_fts5):
             # A table without a root page is virtual. The node's search indexes are rebuilt instead of copied.
-            if not table.root and table.name not in derived:
+            if not table.root and table.name not in search_tables:
                 tx.allow_schema_edits(self._sqlite)
                 _declare_virtual(tx, table)
             elif error := self._create(tx, table):
@@ -39,7 +39,7 @@ class TableCopier:
                     f"cannot recreate table {table.name!r} ({error}), so the database was left unchanged: use "
                     "`meshnode restore FILE`, or recover the file with the application's own SQLite"
                 )
-            elif table.name not in derived:
+            elif table.name not in search_tables:
                 copied[table.name] = self._copy_rows(tx, table.name)
         tx.execute("PRAGMA ignore_check_constraints = OFF")
         if table_exists(tx, "sqlite_sequence"):
@@ -75,6 +75,7 @@ class TableCopier:
         return error
 
     def _copy_rows(self, tx: Tx, table: str) -> int:
+        """Copy a table's readable rows and return their number. A rejected row marks the table as damaged."""
         copied = 0
         for row in self._source.rows(tx, table):
             if insert(tx, self._sqlite, table, row):

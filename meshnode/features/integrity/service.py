@@ -36,6 +36,7 @@ class IntegrityService:
         return report
 
     async def _find(self) -> Findings:
+        """Check the database and then, unless it needs a rebuild, the adopted files against it."""
         runtime = self._runtime
 
         def find(tx: Tx) -> Findings:

@@ -40,16 +40,19 @@ _NOT_IN_FILE: Final = {
 
 
 def tables_with_ids(sessions: Sequence[Session]) -> set[int]:
-    """Return the numbers of the tables that SQLite numbers, and of those that may refer to them. This blocks."""
-    found: set[int] = set()
+    """Return the numbers of the tables that SQLite numbers, and of those that may refer to them. This blocks.
+
+    Each session is one adopted file. References are followed transitively.
+    """
+    table_nos: set[int] = set()
     for session in sessions:
         references = _references(session)
         parents = [table for table in session.tables if table.token is not None]
         while parents:
-            found.update(table.no for table in parents)
-            children = {child for parent in parents for child, other in references if other == parent.app.name}
-            parents = [table for table in session.tables if table.app.name in children and table.no not in found]
-    return found
+            table_nos.update(table.no for table in parents)
+            children = {child for parent in parents for child, target in references if target == parent.app.name}
+            parents = [table for table in session.tables if table.app.name in children and table.no not in table_nos]
+    return table_nos
 
 
 def check_files_complete(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
@@ -90,7 +93,7 @@ def _empty_table(context: Context, tx: Tx, number: int) -> None:
         dropped = [key for key, state, _ in page if state.exists or not _is_unique_delete(tx, table, key)]
         row_states.remove(tx, number, dropped)
     tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
-    changes.inline_all(tx)
+    changes.inline_all(tx)  # the change feed must not point to the events deleted below
     for name in ("log", "pending", "conflicts", "file_conflicts"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608
 

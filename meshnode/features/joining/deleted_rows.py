@@ -42,6 +42,7 @@ def cells_before_delete(context: Context, tx: Tx, conflicts: Sequence[Conflict])
     """Return the cells of the deleted row, by conflict id, for each conflict between a delete and an edit."""
     cells = {}
     for entry, table in _tables(context, tx):
+        # A conflict with a delete concerns the whole row, and so has no column.
         wanted = [each for each in conflicts if each.table_no == entry.no and each.column is None]
         histories = dict(whole_rows.histories(tx, table.no, {each.key_bytes for each in wanted}))
         cells.update({each.id: whole_rows.undeleted(histories[each.key_bytes], table) for each in wanted})
@@ -49,6 +50,7 @@ def cells_before_delete(context: Context, tx: Tx, conflicts: Sequence[Conflict])
 
 
 def _tables(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, ReplicatedTable]]:
+    """Yield the settings and SQL definition of each table that is usable on this device."""
     for entry in context.tables.known(tx):
         if (table := context.destination(tx, entry)) is not None:
             yield entry, table
@@ -61,7 +63,7 @@ def _restorations(tx: Tx, entry: TableEntry, table: ReplicatedTable) -> list[Row
     updates = []
     for key_bytes, events in whole_rows.histories(tx, table.no, list(states)):
         if (key := key_values(table, key_bytes)) is None:
-            continue
+            continue  # written under an earlier primary key
         restored = _undelete(table, states[key_bytes], events)
         if restored is None:
             raise UsageError(

@@ -53,6 +53,7 @@ def check_content_present(context: Context, tx: Tx) -> None:
 
 
 def _lacks_content(context: Context, tx: Tx, table_no: int, key: bytes) -> bool:
+    """Return whether a row or its open conflicts refer to a large value or attachment that is not stored here."""
     references = map(reference_in, _carried_cells(context, tx, table_no, key))
     return any(each is not None and not content.has(tx, blob_of(each)) for each in references)
 
@@ -66,6 +67,7 @@ def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Itera
         for _, event in event_log.of_row(tx, table_no, key)
     ]
     conflicts = [each for each in conflict_store.watched(tx, table_no, key) if each.status is Status.OPEN]
+    # An event without columns is a delete, and a conflict without a column is between a delete and an edit.
     is_live = bool(events) and events[-1].columns is not None
     if is_live or any(each.column is None for each in conflicts):  # resolving that conflict may restore the row
         yield from whole_rows.undeleted(events).values()
@@ -93,7 +95,7 @@ def remove_foreign_rows(context: Context, tx: Tx) -> None:
 
 
 def _foreign_rows(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, ReplicatedTable, bytes, Any]]:
-    """Yield the rows whose origin key names another device, which this one cannot sign in the new mesh."""
+    """Yield the table's entry and definition, and the encoded and decoded key, of each foreign row."""
     for entry in context.tables.known(tx):
         table = context.destination(tx, entry)
         if table is not None and table.has_origin:

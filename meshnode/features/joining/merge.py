@@ -27,8 +27,12 @@ def merge_home(
     *,
     leave_content: bool,
 ) -> str:
-    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members."""
-    file, saved = database_of(home, key), ""
+    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members.
+
+    `rematched` are the numbers of the adopted tables whose rows are read from their file again. `leave_content` allows
+    the move although large values or attachments have not arrived.
+    """
+    file, backup_file = database_of(home, key), ""
     with closing(file.writer()) as database:
         engine = Engine.open(database, replace(environment(file), manifests=None), key)
         context = engine.context
@@ -37,10 +41,10 @@ def merge_home(
         if not leave_content:  # events kept arriving until the node paused
             context.transact(lambda tx: left_behind.check_content_present(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
-            saved = backup(home_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
+            backup_file = backup(home_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
         home_files.begin_merge(home, context.mesh_id)
         try:
             context.transact(lambda tx: switch_mesh(context, tx, mesh, rematched, progress))
         finally:
             home_files.finish_merge(home, key)
-    return saved
+    return backup_file

@@ -32,7 +32,10 @@ from meshnode.store.tables import row_checksums, row_states
 
 
 def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> None:
-    """Append the collected winners to the empty log as this site's events, in order and at their original times."""
+    """Append the collected winners to the empty log as this site's events, in order and at their original times.
+
+    `advance` receives the number of events signed in each batch.
+    """
     site_no, last = context.sites.number(tx, context.site), ZERO
     groups: dict[int, watermarks.Group] = {}
     for page in winners.pages(tx):
@@ -77,10 +80,10 @@ def _writable_from(context: Context, hlc: Hlc) -> Hlc:
     """Return the first HLC from `hlc` on at which this site may write. It may once have had a read-only role there."""
     membership, site = context.membership, context.site
     after_role_changes = (tick(start, 0) for start in membership.by_site[site].role_starts if start >= hlc)
-    for each in chain([hlc], after_role_changes):
-        reading = membership.skip_voids(site, each)  # past any range that a clock repair has cancelled
-        if membership.judge(site, reading) is None:
-            return reading
+    for earliest in chain([hlc], after_role_changes):
+        candidate = membership.skip_voids(site, earliest)  # past any range that a clock repair has cancelled
+        if membership.judge(site, candidate) is None:  # members have no reason to drop such an event
+            return candidate
     raise MembershipError("this device may not write to the other mesh; nothing was changed")
 
 

@@ -43,7 +43,7 @@ class _Confirmed(NamedTuple):
 
 
 class JoinService:
-    """`reattach` hooks other services into a reopened engine."""
+    """Joins another mesh, by invite or nearby pairing. `reattach` hooks other services into a reopened engine."""
 
     def __init__(self, runtime: Runtime, mesh: Mesh, adoption: AdoptionService, reattach: Callable[[], None]) -> None:
         self._runtime = runtime
@@ -165,7 +165,7 @@ class JoinService:
         storage = self._runtime.storage
         while await storage.transact(content_retry.step):  # rows whose content has arrived need not wait
             pass
-        problems = await self._adoption.flush(math.inf)
+        file_problems = await self._adoption.flush(math.inf)
         if not confirmed.merge and await storage.read(has_rows):
             raise UsageError(
                 f"there is already a node in {self._runtime.home.path}, and it has rows: pass --merge to bring them "
@@ -178,8 +178,9 @@ class JoinService:
             await storage.transact(left_behind.check_no_foreign_rows)
         if not confirmed.leave_content:
             await storage.transact(left_behind.check_content_present)
-        for path, problem in problems.items():
+        for path, problem in file_problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
+        # Tables whose ids SQLite assigns are read from their file again, so it must hold all their values.
         rematched = await asyncio.to_thread(adopted.tables_with_ids, self._adoption.sessions)
         await storage.transact(lambda context, tx: adopted.check_files_complete(context, tx, rematched))
         await storage.transact(deleted_rows.check_restorable)

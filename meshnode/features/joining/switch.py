@@ -86,10 +86,11 @@ def _keep_conflict_values(context: Context, tx: Tx) -> None:
     deleted = deleted_rows.cells_before_delete(context, tx, conflicts)
     for conflict in conflicts:
         for column, side in (("our_value", conflict.ours), ("their_value", conflict.theirs)):
-            found = load_side(tx, context.sites, side, conflict.column)
-            earlier = large_values.load_available(tx, deleted.get(conflict.id, {}))
-            value: Any = {**earlier, **found.value} if isinstance(found.value, dict) else found.value
-            if found.kept:
+            loaded = load_side(tx, context.sites, side, conflict.column)
+            deleted_cells = large_values.load_available(tx, deleted.get(conflict.id, {}))
+            # A dict is the edit in a conflict with a delete. Add the cells that it left alone.
+            value: Any = {**deleted_cells, **loaded.value} if isinstance(loaded.value, dict) else loaded.value
+            if loaded.kept:  # False if the value is no longer available
                 sql = f"UPDATE meshnode_conflicts SET {column} = ? WHERE id = ?"  # noqa: S608  # constant SQL
                 tx.execute(sql, (cbor.encode(value), conflict.id))
 
@@ -99,12 +100,12 @@ def _forget_mesh(context: Context, tx: Tx) -> None:
     outbound_stream.forget_all(tx)
     # The events of conflicts stay behind, so those can no longer be derived or merged.
     tx.execute("UPDATE meshnode_conflicts SET derived = 0, status = replace(status, 'agreed', 'open') WHERE derived")
-    changes.inline_all(tx)
+    changes.inline_all(tx)  # the change feed must not point to the events deleted below
     for name in _MESH_TABLES:
         tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL
     tx.executemany("DELETE FROM meshnode_meta WHERE name GLOB ?", [(each,) for each in _MESH_KEYS])
-    tx.execute("DELETE FROM meshnode_notices WHERE site <> x''")
-    if context.next_position > 1:
+    tx.execute("DELETE FROM meshnode_notices WHERE site <> x''")  # those about a particular device
+    if context.next_position > 1:  # record the removal, or `check` would report the old events as lost
         sql = "INSERT INTO meshnode_removed (first, last, why) VALUES (1, ?, ?)"
         tx.execute(sql, (context.next_position - 1, removed_ranges.COMPACTED))
     for entry in context.tables.known(tx):

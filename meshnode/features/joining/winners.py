@@ -89,6 +89,7 @@ def pages(tx: Tx) -> Iterator[list[Winner]]:
 
 def _logged_events(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Iterator[tuple[int, bytes, Rank, int, int]]:
     """Yield the table number, key, rank, position and state of each logged event that `site` may sign again."""
+    # An UNRESOLVED event has a key that does not fit its table, so it decides no row.
     sql = "SELECT position, table_no, state, event, id_prefix FROM meshnode_log WHERE state <> ?"
     for position, table_no, state, data, prefix in tx.execute(sql, (event_log.UNRESOLVED,)):
         event = event_log.parse(event_log.checked_bytes(position, data, prefix))
@@ -121,18 +122,22 @@ class _TableWinners:
         self._rows = self._table and Rematerializer(context, tx, entry, self._table)
 
     def of_row(self, key_bytes: bytes, events: Iterable[tuple[Rank, int | None, int]]) -> Iterator[Winner]:
-        """Yield the winners among a row's events, given from the highest rank down with their log positions."""
+        """Yield the winners among a row's events.
+
+        Each is given as (rank, log position or None if evicted, log state), from the highest rank down.
+        """
         state = row_states.get(self._tx, self._no, key_bytes) or RowState()
         in_state = state.ranks()
         overwritten = set[str]()  # the columns that a later event has written
         deleted = False
         is_latest_write = True
-        waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)  # dropped, as `leave_content` confirmed
+        # Writes whose large values have not arrived. The user agreed to drop them (`leave_content`).
+        waiting = waiting_rows.ranks(self._tx, self._no, key_bytes)
         for rank, position, log_state in events:
             if (deleted or rank in waiting) and rank not in in_state:
                 continue
             columns = self._evicted_cells(key_bytes, state, rank) if position is None else self._logged_cells(position)
-            if columns is None:
+            if columns is None:  # a delete
                 if state.exists and rank != state.tombstone and log_state == event_log.APPLIED:
                     continue  # `restore_incomplete` undid this delete
                 deleted = True
@@ -167,9 +172,11 @@ class _TableWinners:
         """Read from the table the cells that an evicted event still wins, or return None if it was the delete."""
         if rank == state.tombstone:
             return None
+        # There are no cells to read if the table is missing or has another primary key by now.
         key = self._table and key_values(self._table, key_bytes)
         shown = self._rows.shown(key) if self._rows and key else None
         return {
+            # An event cannot carry text that is not UTF-8, so that becomes a blob.
             name: bytes(value) if isinstance(value, UnreadableText) else value
             for name, (value, _) in (shown or {}).items()
             if state.columns.get(name) == rank

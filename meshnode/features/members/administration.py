@@ -99,6 +99,7 @@ def with_told(left: LeaveView, peers: Iterable[PeerView], told: Container[str]) 
 
 
 def _signed(engine: Engine, recovery: SiteKey | None, issue: Callable[[Context, Tx], bytes]) -> RecordView:
+    """Run `issue`, which signs and stores a record, and describe the result. A `recovery` key is checked first."""
     context = engine.context
     if recovery is not None and recovery.public_key != context.founder:
         raise MembershipError("nothing was signed: the key in that file is not the recovery key of this mesh")
@@ -108,12 +109,14 @@ def _signed(engine: Engine, recovery: SiteKey | None, issue: Callable[[Context, 
 
 
 def _record_view(context: Context, data: bytes, before: Membership) -> RecordView:
+    """Describe the newly stored record `data`. `before` is the membership without it."""
     record = parse_record_untrusted(split_record_untrusted(data), data)
     after = context.membership
     body = record.body
     assert isinstance(body, Vouch | Role | Retirement)
     member = after.by_site[body.site]
-    gone = [site for site in sorted(before.by_site) if site not in after.by_site]
+    # A record can invalidate the vouches by which other devices had joined.
+    lost_members = [site for site in sorted(before.by_site) if site not in after.by_site]
     signer = after.by_site.get(record.signer)
     return RecordView(
         record=record.record_id.hex(),
@@ -126,7 +129,7 @@ def _record_view(context: Context, data: bytes, before: Membership) -> RecordVie
         issued=record.issued[:],
         role=body.role if isinstance(body, Role) else "",
         cutoff=body.cutoff[:] if isinstance(body, Retirement) else None,
-        lost=tuple(site_label(before, site) for site in gone),
+        lost=tuple(site_label(before, site) for site in lost_members),
     )
 
 
@@ -149,7 +152,7 @@ def _vouched(context: Context, tx: Tx, subject: str) -> tuple[bytes, str]:
 
 
 def _ever_vouched(context: Context, tx: Tx) -> dict[bytes, Vouch]:
-    """Return a vouch for every site that has one, preferring a valid vouch."""
+    """Return a vouch (the record that adds a device) for every site that has one, preferring one in effect."""
     seen: dict[bytes, Vouch] = {}
     for record in stored_records(tx):
         body = record.body
@@ -161,6 +164,7 @@ def _ever_vouched(context: Context, tx: Tx) -> dict[bytes, Vouch]:
 
 
 def _known(context: Context, tx: Tx, vouches: Iterable[Vouch]) -> list[NamedSite]:
+    """Return the devices that a user can name: the members, and those whose vouch is not in effect."""
     members = named_sites(tx, context.membership.members())
     others = [each for each in vouches if each.site not in context.membership.by_site]
     return [*members, *(NamedSite(each.site, each.name) for each in others)]

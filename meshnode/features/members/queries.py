@@ -38,6 +38,7 @@ class MemberQueries:
         def read(mesh: MeshSnapshot) -> RetirementPreview:
             preview = self._preview(mesh, subject, at_ms, alone=alone)
             site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
+            # The sync folder may hold writes of that device which have not been imported yet.
             if site != mesh.own and self._mesh.may_have_unread_files(site_text(site)):
                 return replace(preview, warnings=[*preview.warnings, _UNREAD_FILES])
             return preview

@@ -23,6 +23,7 @@ def is_acknowledged(tx: Tx, peer: bytes, record_id: bytes) -> bool:
 
 
 def _accepted(tx: Tx, stream: outbound_stream.Stream, position: int) -> bool:
+    """Return whether the peer has acknowledged, and not rejected, the record at `position` on this stream."""
     outbound = outbound_stream.read_outbound(tx, stream)
     if outbound is None or outbound.record_cursor < position:
         return False

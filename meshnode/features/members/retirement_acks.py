@@ -23,7 +23,7 @@ def acknowledgements(mesh: MeshSnapshot, retirement: Record) -> tuple[tuple[str,
     acknowledged: list[str] = []
     pending: list[str] = []
     for member in mesh.others():
-        if member.cutoff is None:
+        if member.cutoff is None:  # not retired
             names = acknowledged if _has_record(mesh, member.site, retirement) else pending
             names.append(mesh.name_of(member.site))
     return tuple(sorted(acknowledged)), tuple(sorted(pending))

@@ -19,10 +19,10 @@ from meshnode.store.sqlite.database import Tx
 def member_views(mesh: MeshSnapshot) -> list[MemberView]:
     """List all members: authorities by seniority, then others by join time, then retired devices."""
     active = authorities(mesh.membership)
-    ranks = {each.site: number for number, each in enumerate(active, 1)}
-    retirements, kept = _retirements(mesh.tx, mesh.membership), peers.addresses(mesh.tx)
+    seniority = {each.site: number for number, each in enumerate(active, 1)}
+    retirements, addresses = _retirements(mesh.tx, mesh.membership), peers.addresses(mesh.tx)
     views = [
-        _view(mesh, each, ranks.get(each.site), retirements.get(each.site), kept.get(each.site, []))
+        _view(mesh, each, seniority.get(each.site), retirements.get(each.site), addresses.get(each.site, []))
         for each in mesh.membership.members()
     ]
     return sorted(views, key=lambda each: (each.retired, each.seniority or len(views), each.since_ms, each.site))
@@ -53,7 +53,8 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
 def _view(
     mesh: MeshSnapshot, member: Member, seniority: int | None, retirement: Record | None, stored_addresses: list[str]
 ) -> MemberView:
-    row, state = mesh.rows.get(member.site), mesh.peer_states.get(member.site, PeerState())
+    """Describe one member. Only an active authority has a `seniority`, and only a retired device a `retirement`."""
+    stored_peer, live = mesh.rows.get(member.site), mesh.peer_states.get(member.site, PeerState())
     acknowledged, unacknowledged = ((), ()) if retirement is None else acknowledgements(mesh, retirement)
     return MemberView(
         site=site_text(member.site),
@@ -68,10 +69,10 @@ def _view(
         retired=member.cutoff is not None,
         cutoff=None if member.cutoff is None else member.cutoff[:],
         retired_by="" if retirement is None else _name(mesh, retirement.signer),
-        linked=state.linked,
-        last_seen_ms=mesh.now_ms if state.linked else row.last_seen_ms if row else None,
-        address=state.address or (stored_addresses[0] if stored_addresses else None),
-        software=row.software if row else "",
+        linked=live.linked,
+        last_seen_ms=mesh.now_ms if live.linked else stored_peer.last_seen_ms if stored_peer else None,
+        address=live.address or (stored_addresses[0] if stored_addresses else None),
+        software=stored_peer.software if stored_peer else "",
         via=mesh.relay_of(member.site),
         acknowledged=acknowledged,
         unacknowledged=unacknowledged,

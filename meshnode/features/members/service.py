@@ -58,20 +58,21 @@ class MemberService:
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         loop = asyncio.get_running_loop()
-        end = loop.time() + timeout_s
+        deadline = loop.time() + timeout_s
         await self._runtime.storage.write(lambda engine: check_can_leave(engine.context))
+        # A retired device can send nothing, so its last changes must be delivered first.
         if self._runtime.peers.linked:
             await self._replication.wait(timeout_s=timeout_s, live_only=True)
         elif self._mesh.config.sync_folder:
             await self._require_received()
-        left = await self._runtime.write_membership(administration.leave)
+        view = await self._runtime.write_membership(administration.leave)
         while True:
             changed = self._runtime.storage.changed.listen()
             # A peer shows that it has the retirement by refusing this device.
             notified = self._mesh.network.turned_away_by if self._mesh.network is not None else frozenset()
-            remaining = end - loop.time()
+            remaining = deadline - loop.time()
             if self._runtime.peers.linked <= notified or remaining <= 0 or self._runtime.closed:
-                return administration.with_told(left, await self._replication.peers(), set(map(site_text, notified)))
+                return administration.with_told(view, await self._replication.peers(), set(map(site_text, notified)))
             await ChangeNotifier.wait(changed, min(remaining, WAIT_POLL_S))
 
     async def _require_received(self) -> None:

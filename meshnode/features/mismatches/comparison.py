@@ -27,7 +27,11 @@ _TYPO_SIMILARITY: Final = 0.8
 
 
 class MismatchBuilder(msgspec.Struct, frozen=True):
-    """Builds the mismatches of one table with one member."""
+    """Builds the mismatches of one table with one member.
+
+    `site` is "" if the member is unknown. An `adopted` table belongs to an application's own database file, so the
+    advice is always to upgrade that application.
+    """
 
     table: str
     site: str
@@ -82,6 +86,7 @@ def compare(report: MismatchBuilder, ours: TableDefinition, theirs: TableDefinit
         message = f"the key is ({here}) on {HERE} and ({there}) on {report.device}, so rows do not sync"
         advice = "recreate the table with the same key on one of the devices"
         yield report.mismatch("key", message, advice, here=here, there=there)
+    # Only an adopted table has `file`, with its name in the application's database.
     if ours.file and theirs.file and ours.file.name != theirs.file.name:
         here, there = ours.file.name, theirs.file.name
         message = f"it is named {quoted(here)} on {HERE} and {quoted(there)} on {report.device}"
@@ -116,6 +121,7 @@ def _looks_like_typo(one: str, other: str) -> bool:
 
 
 def _compare_columns(report: MismatchBuilder, ours: TableDefinition, theirs: TableDefinition) -> Iterator[MismatchView]:
+    """Yield the columns that differ in type or name, or that only one device has. Internal columns are ignored."""
     local = {column.name: column for column in _visible(ours.columns)}
     remote = {column.name: column for column in _visible(theirs.columns)}
     for name, column in local.items():
@@ -123,7 +129,7 @@ def _compare_columns(report: MismatchBuilder, ours: TableDefinition, theirs: Tab
             yield _type_mismatch(report, column, remote[name])
     only_here = [column for name, column in local.items() if name not in remote]
     only_there = [column for name, column in remote.items() if name not in local]
-    # A table that only stores an adopted table's rows has the columns of every version of the application.
+    # A device without the application's `file` stores the columns of all its versions, so extra ones are expected.
     if theirs.file and not ours.file:
         only_here = []
     if ours.file and not theirs.file:
@@ -163,7 +169,7 @@ def _name_mismatch(report: MismatchBuilder, ours: ColumnDefinition, theirs: Colu
             "so their values do not sync"
         )
     ours_is_later, theirs_is_later = theirs.name in ours.former_names, ours.name in theirs.former_names
-    if ours_is_later and theirs_is_later:
+    if ours_is_later and theirs_is_later:  # the devices renamed it in opposite directions
         advice = "rename the column to a name that it has never had"
     elif ours_is_later:
         advice = f"rename the column to {quoted(ours.name)} on {report.device}"
@@ -219,6 +225,7 @@ def _key(definition: TableDefinition) -> dict[str, Affinity]:
 
 
 def _key_text(definition: TableDefinition) -> str:
+    """List the key's columns for a message. An internal column in the key means that SQLite assigns the ids."""
     numbered = ", numbered by SQLite" if any(is_internal(column.name) for column in definition.key) else ""
     return ", ".join(map(_column_text, _visible(definition.key))) + numbered
 

@@ -64,6 +64,7 @@ def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
 
 
 def _find_candidate(waiting: list[Candidate], named: str) -> Candidate:
+    """Return the candidate with this id or name. Raises NotFoundError, or UsageError if several devices match."""
     # Match ids first: a joiner chooses its name, and must not be able to shadow another's id.
     found = [each for each in waiting if named in (short_text(each.site), site_text(each.site))]
     found = found or [each for each in waiting if each.name == named]

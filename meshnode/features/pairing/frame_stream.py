@@ -48,7 +48,7 @@ class FrameStream:
         self._link = link
         link.on_closed = self._closed
         link.on_control = self._received_untrusted
-        if link.ending is not None:
+        if link.ending is not None:  # it closed before the callback was set
             self._closed(link.ending.code, link.ending.reason, link.ending.local)
 
     def send(self, cbor: bytes) -> None:
@@ -63,6 +63,7 @@ class FrameStream:
         return item
 
     def _received_untrusted(self, data: bytes) -> None:
+        """Queue each complete frame. After a violation, queue the error for the reader and ignore further data."""
         try:
             for cbor in self._reader.feed(data):
                 self._received += 1

@@ -112,6 +112,7 @@ def _base32(data: bytes) -> str:
 
 
 def _invite_of(fields: dict[object, object]) -> Invite:
+    """Validate the decoded fields and build the invite, dropping addresses beyond the limit. Raises InviteError."""
     damaged = InviteError("this invite is damaged: ask for a new one")
     if fields.keys() != (_FIELDS if fields["v"] == VERSION else _FIELDS | {"iroh"}):
         raise damaged

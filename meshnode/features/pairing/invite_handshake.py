@@ -65,8 +65,9 @@ class UnknownInvites:
         self._refused: deque[int] = deque()
 
     def may_answer(self) -> bool:
-        """Count a refusal. Return False if the reply must be delayed."""
+        """Count a refusal and return True, or return False if the last minute's limit is reached."""
         now = self._now_ms()
+        # Entries in the future are dropped too, in case the clock was set back.
         while self._refused and not now - _MINUTE_MS < self._refused[0] <= now:
             self._refused.popleft()
         if len(self._refused) >= self._per_minute:
@@ -103,9 +104,9 @@ async def _run_inviter(
             outcome = await _admit(frames, Inviter(parties, nonce), store, parties, name, unknown, deadline)
             if isinstance(outcome, PendingApproval):
                 reason = WAITING
-            elif isinstance(outcome, str):
+            elif isinstance(outcome, str):  # the user declined
                 reason = outcome
-            elif outcome is None:
+            elif outcome is None:  # success
                 admitted = parties.joiner_public_key
                 code, reason = CloseCode.DONE, ""
                 await frames.next()  # wait for the joiner to close; another frame or a timeout also ends it
@@ -117,7 +118,7 @@ async def _run_inviter(
         code, reason = CloseCode.INTERNAL, "internal error"
         raise
     except (LinkClosedError, TimeoutError):
-        pass
+        pass  # the outcome so far stands, including an admission
     finally:
         link.close(code, reason)
     return admitted
@@ -132,7 +133,10 @@ async def _admit(
     unknown: UnknownInvites,
     deadline: asyncio.Timeout,
 ) -> CloseCode | PendingApproval | Literal["declined"] | None:
-    """Check the joiner's invite and proof. Return None if it was admitted, and otherwise why not."""
+    """Check the joiner's invite and proof. Return None if it was admitted, and otherwise why not.
+
+    `name` is the inviter's device name. `deadline` is extended while the user is asked for approval.
+    """
     hello = inviter.receive_untrusted(await frames.next())
     assert isinstance(hello, InviteIdentified)
     refused = await store.refusal(hello.invite_id, parties.joiner_public_key)
@@ -224,7 +228,10 @@ async def run_joiner(
 
 
 def _error_for_close(error: LinkClosedError, on_asked: Callable[[], None]) -> PairingError:
-    """Return the error for a connection that closed during pairing. UnansweredError means that a retry may work."""
+    """Return the error for a connection that closed during pairing. UnansweredError means that a retry may work.
+
+    Calls `on_asked` if the inviter is still waiting for its user's approval.
+    """
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == WAITING:
         on_asked()
         return UnansweredError(

@@ -63,6 +63,7 @@ async def join(
 
 
 async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: ProgressCallback) -> JoinView:
+    """Write the site key, pair with the inviter, and initialize the home, which must be locked."""
     seed = secrets.token_bytes(SEED_BYTES)
     may_ask = home.passphrase.may_ask  # a prompt must stay on the thread that has the terminal
     key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
@@ -121,6 +122,7 @@ async def pair(
 
 def _addresses_to_keep(link: Link, invite: Invite) -> tuple[str, ...]:
     """Return the inviter's addresses on both transports, because the device may move before it first syncs."""
+    # A LAN connection shows which QUIC address works. After pairing over iroh, keep them all.
     quic = (link.remote_address,) if link.route is Route.LAN else invite.addrs
     return quic if invite.iroh is None else (*quic, invite.iroh.text())
 

@@ -63,6 +63,7 @@ def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
     with suppress(EnvelopeError):
         if address := open_iroh_record_untrusted(record, context.mesh_id, context.membership.key_of).address:
             return address
+    # No usable address was stored. PUBLIC_RELAYS is a keyword of the setting, not a URL.
     relay = next((url for url in config.iroh_relays if url != PUBLIC_RELAYS), "")
     return IrohAddress(iroh_id(own_key(context), context.mesh_id), relay)
 
@@ -108,16 +109,17 @@ def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -
     invite = invite_store.get(tx, _id_bytes(invite_id))
     if invite is None:
         return InvitedView(state="expired")  # expired invites are deleted when a new one is created
-    who = _candidate_of(invite)
+    # The device that asked for approval, if any. Without one, "burnt" means too many wrong proofs.
+    candidate = _candidate_of(invite)
     if invite.consumed_by is not None:
         return InvitedView(state="joined", who=_joined_view(membership, invite.consumed_by, invite))
     if invite.withdrawn:
-        return InvitedView(state="withdrawn", who=who)
+        return InvitedView(state="withdrawn", who=candidate)
     if invite.tries >= INVITE_TRIES:  # denying a device uses up all the tries
-        return InvitedView(state="burnt" if who is None else "denied", who=who)
+        return InvitedView(state="burnt" if candidate is None else "denied", who=candidate)
     if now_ms > invite.expires_ms:
-        return InvitedView(state="expired", who=who)
-    return InvitedView(state=OPEN if who is None else "asks", who=who)
+        return InvitedView(state="expired", who=candidate)
+    return InvitedView(state=OPEN if candidate is None else "asks", who=candidate)
 
 
 def _id_bytes(text: str) -> bytes:
@@ -131,6 +133,7 @@ def _id_bytes(text: str) -> bytes:
 
 
 def _joined_view(membership: Membership, public_key: bytes, invite: StoredInvite) -> CandidateView:
+    """Describe the device that used an invite. It may have lost its membership since."""
     site = site_id_of(public_key)
     member = membership.by_site.get(site)
     name = member.name if member is not None else invite.candidate_name

@@ -29,6 +29,7 @@ class StoredInvite:
 
     def alive(self, now_ms: int) -> bool:
         """Return False if the invite is expired, withdrawn, denied or out of attempts."""
+        # Withdrawing or denying an invite uses up its tries.
         return now_ms <= self.expires_ms and self.tries < limits.INVITE_TRIES
 
     def is_valid_for(self, public_key: bytes, now_ms: int) -> bool:

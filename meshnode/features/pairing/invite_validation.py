@@ -99,7 +99,7 @@ def withdraw(context: Context, tx: Tx, invite_id: bytes) -> StoredInvite:
 def invite_rejection_reason(context: Context, tx: Tx, invite_id: bytes, public_key: bytes) -> CloseCode | None:
     """Return why this joiner may not use the invite, or None. Unusable and unknown invites get the same code."""
     key_rejection = cannot_admit_reason(context, public_key)
-    if key_rejection is CloseCode.RETIRED:
+    if key_rejection is CloseCode.RETIRED:  # a retired device is told so, whatever its invite
         return key_rejection
     invite = invite_store.get(tx, invite_id)
     if invite is None or not invite.is_valid_for(public_key, context.env.wall_ms()):
@@ -144,7 +144,10 @@ def consume(context: Context, tx: Tx, invite_id: bytes, public_key: bytes, name:
 
 
 def admit(context: Context, tx: Tx, public_key: bytes, name: str, how: str, role: str = MEMBER) -> None:
-    """Vouch for the site, unless it is already a member and is retrying after a lost reply."""
+    """Vouch for the site, unless it is already a member and is retrying after a lost reply.
+
+    `how` completes the notice "NAME joined ...", as in "nearby".
+    """
     site = site_id_of(public_key)
     if not context.membership.is_peer(site, public_key):
         issue_vouch(context, tx, public_key, name, reader=role == READER)

@@ -58,6 +58,7 @@ class InviterSearch:
         self._found = ChangeNotifier()
         self._discovery = Discovery(
             None,
+            # A joiner knows no member's key yet, so it cannot verify announcements.
             open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
             on_sighting=self._on_sighting,
             scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
@@ -87,6 +88,7 @@ class InviterSearch:
             await self._found.wait(change, ROUND_S)
 
     async def _race(self, addresses: list[DialAddress]) -> Link | None:
+        """Dial all addresses at once. Return the first connection, or None if every attempt fails."""
         tasks = [asyncio.ensure_future(self._try_dial(address)) for address in addresses]
         try:
             for finished in asyncio.as_completed(tasks):
@@ -98,12 +100,14 @@ class InviterSearch:
             await cancel_and_wait(*tasks)
 
     async def _try_dial(self, address: DialAddress) -> Link | None:
+        """Dial one address, or record the failure and return None. Raises PairingError if the inviter refuses."""
         try:
             return await self._transports.dial(
                 address, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
             )
         except TransportError as error:
-            if error.code in REFUSED and error.site in (None, self._invite.site):  # a retry would not change a refusal
+            # A retry would not change a refusal, unless it came from another device at that address.
+            if error.code in REFUSED and error.site in (None, self._invite.site):
                 raise PairingError(REFUSED[error.code], error.code) from error
             self._failures[address] = str(error)
             return None

@@ -81,27 +81,29 @@ class Nearby:
     async def find(self, named: str, timeout_s: float) -> DiscoveredSite:
         """Return the open device with this name, short id or site id. Raises PairingError on timeout."""
         loop = asyncio.get_running_loop()
-        end, accept_at = loop.time() + timeout_s, 0.0
+        deadline, accept_at = loop.time() + timeout_s, 0.0  # `accept_at` is 0 while nothing matches
         while True:
-            change, found = self._changed.listen(), self._matching(named)
-            if len(found) > 1:
-                ids = ", ".join(short_text(each.site) for each in found)
+            change, matches = self._changed.listen(), self._matching(named)
+            if len(matches) > 1:
+                ids = ", ".join(short_text(each.site) for each in matches)
                 raise UsageError(f"several nearby devices are named {quoted(named)}: use a short id instead ({ids})")
             now = loop.time()
             # An id is unique. For a name, wait a moment in case a second device announces it too.
             has_waited = accept_at and now >= accept_at
-            if found and (found[0].site.hex().startswith(named) or has_waited):
-                return found[0]
-            accept_at = (accept_at or now + SETTLE_S) if found else 0.0
-            if not found and (now >= end or self._disabled_reason):
+            if matches and (matches[0].site.hex().startswith(named) or has_waited):
+                return matches[0]
+            accept_at = (accept_at or now + SETTLE_S) if matches else 0.0
+            if not matches and (now >= deadline or self._disabled_reason):
                 raise PairingError(self._not_found_message(named))
-            await ChangeNotifier.wait(change, max(0.0, (accept_at or end) - now))
+            await ChangeNotifier.wait(change, max(0.0, (accept_at or deadline) - now))
 
     def _matching(self, named: str) -> list[DiscoveredSite]:
+        """Return the devices with this id, or else this name, so that a chosen name cannot shadow another's id."""
         ids = [each for each in self._seen.values() if named in (short_text(each.site), site_text(each.site))]
         return ids or [each for each in self._seen.values() if each.name.casefold() == named.casefold()]
 
     def _not_found_message(self, named: str) -> str:
+        """Word the error, with the devices that are open or, if there are none, any problem with browsing."""
         open_now = ", ".join(repr(each.name) for each in self.devices())
         seen = f" (open: {open_now})" if open_now else f" ({self.problem})" if self.problem else ""
         return (
@@ -166,7 +168,10 @@ async def _resolve(config: Config, where: str, timeout_s: float) -> tuple[list[A
 
 
 async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: bytes | None, each_s: float) -> Link:
-    """Dial the addresses in turn, because the host accepts one guest at a time."""
+    """Dial the addresses in turn, because the host accepts one guest at a time.
+
+    `expected` is the host's site id, if known, and `each_s` is the timeout per address. Raises PairingError.
+    """
     failures: list[str] = []
     for address in addresses:
         try:

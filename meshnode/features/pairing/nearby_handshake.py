@@ -148,7 +148,7 @@ async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) 
             await asyncio.wait({each for each in (user, incoming) if not each.done()}, return_when="FIRST_COMPLETED")
             if incoming.done():
                 guest_confirmed = isinstance(host.receive_untrusted(incoming.result()), GuestConfirmed)
-                incoming = asyncio.ensure_future(frames.next())
+                incoming = asyncio.ensure_future(frames.next())  # keep reading, to notice a disconnect
             if user.done() and (guest_confirmed or not user.result()):
                 return user.result()
     finally:
@@ -214,13 +214,14 @@ async def _wait_for_welcome(
                 confirmed = True
             if incoming.done():
                 step = guest.receive_untrusted(incoming.result(), now_ms())
-                assert isinstance(step, Welcome)
+                assert isinstance(step, Welcome)  # any other frame, or a welcome before the confirmation, has raised
                 return step
     finally:
         await cancel_and_wait(user, incoming)
 
 
 def _host_message(error: LinkClosedError) -> str:
+    """Translate the guest's close reason into a message for the host's user."""
     if str(error) == DECLINED:
         return "declined at the other device"
     return "the digits were not confirmed in time" if str(error) == TOO_LATE else "the other device disconnected"

@@ -84,12 +84,12 @@ class PairingMode:
     async def close(self, reason: str) -> None:
         """Stop accepting guests. Idempotent."""
         await self._cancel_handshakes()
-        agreed = self.view.state == "agreed"
+        agreed = self.view.state == "agreed"  # the local user has confirmed the code
         await self._close_endpoint("closed", reason)
         if self._closing is not None:
             await self._closing
         if agreed:
-            await self._network.joined()  # the vouch may have been stored already
+            await self._network.joined()  # the guest may have become a member before the cancellation
 
     def _on_link(self, link: Link) -> None:
         """Start the handshake with a guest, unless another one has already reached the comparison of digits."""
@@ -161,6 +161,7 @@ class PairingMode:
         await cancel_and_wait(*(self._handshakes - {asyncio.current_task()}))
 
     async def _close_endpoint(self, state: str, reason: str) -> None:
+        """Stop announcing and listening, and publish the final state. Only the first call has an effect."""
         if self._expiry is not None:
             self._expiry.cancel()
         endpoint, self._endpoint = self._endpoint, None

@@ -39,11 +39,12 @@ class PairingService:
                 engine, addresses, ttl_ms, confirm=confirm, role=role, iroh=iroh
             )
         )
-        if self._mesh.network is not None:
+        if self._mesh.network is not None:  # None while the node is offline
             self._mesh.network.invite_opened(view.expires_ms)
         return view
 
     async def _iroh_address(self) -> IrohAddress | None:
+        """Return the iroh address for an invite: the live one, the stored one if offline, or None without iroh."""
         config = self._mesh.config
         if self._mesh.network is not None:
             return await self._mesh.network.iroh_address()
@@ -54,17 +55,19 @@ class PairingService:
     async def invited(
         self, invite_id: str, *, seen: str = invite_management.OPEN, timeout_s: float = 0.0
     ) -> InvitedView:
+        # Long poll: wait until the invite's state differs from the one that the caller has `seen`.
         loop = asyncio.get_running_loop()
-        end = loop.time() + timeout_s
+        deadline = loop.time() + timeout_s
         while True:
             changed = self._runtime.storage.changed.listen()
             view = await self._runtime.storage.read(
                 lambda tx: invite_management.invite_status(tx, self._runtime.membership(tx), invite_id, wall_ms())
             )
-            left = end - loop.time()
-            if view.state != seen or left <= 0 or self._runtime.closed:
+            remaining_s = deadline - loop.time()
+            if view.state != seen or remaining_s <= 0 or self._runtime.closed:
                 return view
-            await ChangeNotifier.wait(changed, min(left, EXPIRY_POLL_S))
+            # An invite expires without a write, so poll as well.
+            await ChangeNotifier.wait(changed, min(remaining_s, EXPIRY_POLL_S))
 
     async def invites(self) -> list[OpenInviteView]:
         return await self._runtime.storage.read(lambda tx: invite_management.open_invites(tx, wall_ms()))
@@ -95,15 +98,16 @@ class PairingService:
     async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
         if not self._runtime.running:
             return NearbyView(state="closed", reason=NOT_RUNNING)
+        # Long poll: wait until the state differs from the one that the caller has `seen`.
         loop = asyncio.get_running_loop()
-        end = loop.time() + timeout_s
+        deadline = loop.time() + timeout_s
         while True:
             changed = self._runtime.storage.changed.listen()
             view = NearbyView(state="closed") if self._nearby is None else self._nearby.view
-            left = end - loop.time()
-            if view.state != seen or left <= 0 or self._runtime.closed:
+            remaining_s = deadline - loop.time()
+            if view.state != seen or remaining_s <= 0 or self._runtime.closed:
                 return view
-            await ChangeNotifier.wait(changed, left)
+            await ChangeNotifier.wait(changed, remaining_s)
 
     async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
         self._runtime.check_running()

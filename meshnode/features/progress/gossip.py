@@ -70,7 +70,7 @@ class Gossip:
         if len(state.versions) > REPORT_SITES:
             raise ProtocolError(f"progress of more than {REPORT_SITES} members", CloseCode.LIMIT)
         for data in frame.reports:
-            site = cose.kid_at(data, CONTENT_TYPE)
+            site = cose.kid_at(data, CONTENT_TYPE)  # the claimed signer
             if site not in state.announced:  # a peer may only send the reports of members that we named to it
                 continue
             self._queued_bytes[peer] += len(data)
@@ -81,9 +81,11 @@ class Gossip:
     def next_job(
         self, members: frozenset[bytes], commits: int, monotonic_ms: int, *, publishing: bool, final: bool = False
     ) -> ReportJob | None:
-        """Return a job that stores the received reports and refreshes ours, or None if neither is due.
+        """Drain the received reports into a job that stores them and refreshes ours. Return None if nothing is due.
 
-        `commits` counts the store's transactions. `final` lifts the rate limit before the node goes offline.
+        `commits` counts the store's transactions, and `_refreshed_at` is that count at the last refresh. `publishing`
+        allows signing. `final` lifts the rate limit before the node goes offline. Sets `deferred` if a refresh is
+        wanted, even if the rate limit delays it.
         """
         arrivals = tuple(self._arrivals.values())
         self._arrivals.clear()
@@ -117,7 +119,10 @@ class Gossip:
             self._arrivals.setdefault((arrival.peer, arrival.site), arrival)
 
     def frame_for(self, peer: bytes, linked: Container[bytes]) -> Progress | None:
-        """Return the next frame for a peer, without the reports of members that both sides are `linked` to."""
+        """Return the next frame for a peer and count it as sent, or None if there is nothing new.
+
+        `linked` are the members that the peer is connected to. Their reports are left out if this node is too.
+        """
         state = self._peers.get(peer)
         if state is None:
             return None

@@ -60,7 +60,7 @@ def read_holdings(tx: Tx) -> Holdings:
         tag = table_tag(mesh_id, schema, name)
         days = policy.days(TableClass(table_class))
         tables[tag] = KnownTable((schema, name), days)
-        if days:
+        if days:  # the days of history that replicate: 0 for a table that stays on this device
             tags[number] = tag
     valid_records = tx.execute("SELECT record_id FROM meshnode_records WHERE counts = 1 ORDER BY position DESC")
     records = tuple(record_id[:ID_BYTES] for (record_id,) in valid_records)
@@ -100,6 +100,7 @@ def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
 
 def _is_thinned(tx: Tx) -> bool:
     """Return whether this node may lack events on purpose, so that its checksums need not match other members'."""
+    # A table's old events were dropped, a row was erased, or an event's key did not fit its table.
     skipped = tx.execute(
         "SELECT 1 FROM meshnode_tables WHERE horizon_physical <> 0"
         " UNION ALL SELECT 1 FROM meshnode_forgotten"

@@ -84,6 +84,7 @@ def count_after(tx: Tx, site: bytes, table: tuple[str, str], hlc: Hlc) -> int:
 
 def _stale_chunks(tx: Tx) -> dict[int, int]:
     """Return the event count of each chunk whose cached sums are missing or out of date."""
+    # The sums leave out `unresolved` events, whose key does not fit their table.
     totals = dict(tx.execute("SELECT chunk, sum(events - unresolved) FROM meshnode_log_counts GROUP BY 1").fetchall())
     cached = dict(tx.execute("SELECT DISTINCT chunk, chunk_events FROM meshnode_log_sums").fetchall())
     return {chunk: totals.get(chunk, 0) for chunk in totals | cached if totals.get(chunk, 0) != cached.get(chunk, 0)}

@@ -70,7 +70,7 @@ class ReportExchange:
 
     def receive_untrusted(self, driver: PeerSession, frame: Progress) -> None:
         """Handle a peer's progress frame. Raises ProtocolError if it exceeds a limit."""
-        if self._drivers.get(driver.peer) is driver:
+        if self._drivers.get(driver.peer) is driver:  # ignore a connection that a newer one has replaced
             self.gossip.receive_untrusted(driver.peer, frame)
             self._send(driver)
             self._storage.changed.notify()
@@ -85,6 +85,7 @@ class ReportExchange:
                 continue
             has_more = self._send_all()
             await asyncio.sleep(ROUND_PAUSE_S)
+            # A report that a bulk transfer or the rate limit has delayed needs another round even without a change.
             if not (has_more or postponed or self.gossip.deferred):
                 await changed.wait()
 
@@ -99,14 +100,20 @@ class ReportExchange:
                     has_more = self._send_all() or any(driver.link.control_backlog for driver in self._drivers.values())
 
     def _postpone_signing(self) -> bool:
-        """Return whether this round signs no report. During a bulk transfer, one is outdated before it is relayed."""
+        """Start a round, and return whether it should skip signing because the log grew fast since the last one.
+
+        During a bulk transfer, a report is outdated before it is relayed.
+        """
         before, self._position = self._position, self._storage.engine.context.next_position
         postpone = self._position - before >= BULK_EVENTS and self._postponed_rounds < MAX_POSTPONED_ROUNDS
         self._postponed_rounds = self._postponed_rounds + 1 if postpone else 0
         return postpone
 
     async def _run_job(self, *, final: bool = False, postponed: bool = False) -> bool:
-        """Run the job that is due, if any. Return False if it failed."""
+        """Store received reports and sign ours, if either is due. Return False if that failed.
+
+        `final` lifts the rate limit on signing, and `postponed` skips signing.
+        """
         async with self._storing:
             context = self._storage.engine.context
             members = active_sites(context.membership)
@@ -130,7 +137,7 @@ class ReportExchange:
 
     def _send(self, driver: PeerSession) -> bool:
         """Send a peer at most one frame. Return whether there may be more to send."""
-        if driver.link.control_backlog > REPORT_BYTES:
+        if driver.link.control_backlog > REPORT_BYTES:  # let the send buffer drain first
             return True
         frame = self.gossip.frame_for(driver.peer, driver.session.peer_links or ())
         if frame is not None:

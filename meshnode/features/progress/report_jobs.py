@@ -46,15 +46,17 @@ def update_reports(context: Context, job: ReportJob) -> ReportResult:
             if report is not None and (report.site not in latest or report.version > latest[report.site].version):
                 report_store.write(tx, report, arrival.peer if arrival.relayed else None, now_ms)
                 latest[report.site] = report
+        # The checksum cache is filled in bounded steps. Until it is complete, signing is left to a later job.
         refreshed = job.refresh and log_checksums.update_cache(tx)
-        own = _sign_if_changed(context, tx, latest) if refreshed else None
-        if own is not None:
-            report_store.write(tx, own, None, now_ms)
-            latest[own.site] = own
-    return ReportResult(latest, members, context.commits, refreshed, signed=own is not None)
+        own_report = _sign_if_changed(context, tx, latest) if refreshed else None
+        if own_report is not None:
+            report_store.write(tx, own_report, None, now_ms)
+            latest[own_report.site] = own_report
+    return ReportResult(latest, members, context.commits, refreshed, signed=own_report is not None)
 
 
 def _verify_untrusted(context: Context, tx: Tx, arrival: Arrival) -> SignedReport | None:
+    """Verify and parse a received report. If it is invalid, record a notice and return None."""
     try:
         cose.open_untrusted(arrival.data, CONTENT_TYPE, external_aad=context.mesh_id, key_of=context.membership.key_of)
         return parse_report_untrusted(arrival.data)
@@ -89,6 +91,7 @@ def _own_report(tx: Tx, reported_tables: set[bytes]) -> Report:
         if table.days != inf and (table.days or tag in reported_tables)
     ]
     return Report(
+        # If there are too many groups, those with events that wait for a missing table (`held`) are cut first.
         groups=tuple(nlargest(REPORT_GROUPS, holdings.groups.values(), key=lambda group: not group.held)),
         records=holdings.records[:REPORT_RECORDS],
         scope=holdings.scope.patterns,

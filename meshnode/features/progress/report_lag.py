@@ -55,7 +55,11 @@ class ReportReader:
         return stored.via is not None and report_store.cursor_sum(self._tx, stored.signed.site) == stored.cursor_sum
 
     def lag(self, stored: StoredReport) -> ReportedLag:
-        """Compare a report with this node, within the scope and policy of both."""
+        """Compare a report with this node, within the scope and policy of both.
+
+        `behind` counts the records and events that the member may lack. `ahead` counts the records that only it has,
+        and the groups in which it has more. Watermarks are given only for tables that replicate their whole history.
+        """
         report, here = stored.signed.content, self._holdings
         their_scope = Scope(report.scope)
         their_groups = {(group.site, group.table): group for group in report.groups}
@@ -79,7 +83,7 @@ class ReportReader:
                 full_tables.add(table)
                 # Watermarks trail the events, so equal content counts as an equal watermark.
                 mark = self._watermark(theirs) if missing or has_more else self._applied.get((site, *table), ZERO)
-                if mark > ZERO and not theirs.held:
+                if mark > ZERO and not theirs.held:  # held events have arrived there, but are not applied
                     watermarks[site, *table] = PeerWatermark(mark, stored.received_ms)
         return ReportedLag(behind, ahead, watermarks, frozenset(full_tables))
 
@@ -87,9 +91,9 @@ class ReportReader:
         """Count our events that the member may lack: 0 only if its report confirms them all."""
         if not ours.events or (ours.events, ours.checksum) == (theirs.events, theirs.checksum):
             return 0
-        if days != inf:  # tables with a replay budget have neither equal logs nor watermarks
+        if days != inf:  # with a limited history, neither checksums nor watermarks can be compared
             confirmed = max(theirs.newest, self._window_start(days))
-        elif self._logs_converge and theirs.events <= ours.events:
+        elif self._logs_converge and theirs.events <= ours.events:  # no member drops events, so counts tell
             return max(ours.events - theirs.events, 1)  # the checksums differ, so it lacks at least one
         else:
             confirmed = self._watermark(theirs)

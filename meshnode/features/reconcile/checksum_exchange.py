@@ -85,7 +85,7 @@ class ChecksumExchange:
         peer = self._peers.setdefault(driver, _Peer())
         if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes
             await asyncio.wait([peer.round])
-        if peer.round is None or peer.round.done():
+        if peer.round is None or peer.round.done():  # another caller may have started one during the wait
             peer.round = asyncio.create_task(self._run_round(driver, peer))
             self._rounds.add(peer.round)
             peer.round.add_done_callback(self._rounds.discard)
@@ -107,7 +107,7 @@ class ChecksumExchange:
                 answer.set_result(frame)
 
     def ended(self, driver: SessionDriver) -> None:
-        """Forget a closed connection."""
+        """Forget a closed connection, and answer the requests that await it with None."""
         peer = self._peers.pop(driver, _Peer())
         for answer in peer.awaited.values():
             if not answer.done():
@@ -148,8 +148,8 @@ class ChecksumExchange:
 
         async with self._scanning:
             for table_no in await self._storage.read(due):
-                error = await self._storage.read_isolated(partial(row_checksums.measure_error, table_no=table_no))
-                await self._storage.transact(partial(_correct, table_no, error))
+                correction = await self._storage.read_isolated(partial(row_checksums.measure_error, table_no=table_no))
+                await self._storage.transact(partial(_correct, table_no, correction))
 
     # --- Answering
 
@@ -175,6 +175,7 @@ class ChecksumExchange:
 
     async def _run_round(self, driver: SessionDriver, peer: _Peer) -> RowComparison:
         """Ask the peer for its checksums, compute ours, and act on the tables that differ."""
+        # The tables whose stored checksums both sides must first recompute from the rows.
         rescan = tuple(name for name, (_, step) in peer.steps.items() if step is _Step.RESCAN)
         request = ChecksumsRequest(secrets.token_bytes(ID_BYTES), rescan)
         answer = peer.awaited[request.id] = asyncio.get_running_loop().create_future()
@@ -205,7 +206,8 @@ class ChecksumExchange:
     ) -> RowComparison:
         """Take the next step for each table that differs, and report it as undecided, lasting or intended.
 
-        `settled` says that neither side has anything left to send. A difference is intended if a user erased rows.
+        `pairs` has our checksums and the peer's. `settled` says that neither side has anything left to send.
+        A difference is intended if a user erased rows.
         """
         previous_round = peer.differences
         peer.differences = {name: found for name, pair in pairs.items() if (found := difference(*pair))}
@@ -218,6 +220,7 @@ class ChecksumExchange:
             is_intended = ours.erased or theirs.erased
             # Act only on a difference that two rounds have found, since a write in between can cause one.
             if settled and found == previous_round.get(name):
+                # Unless it is `in_store`, only the adopted files differ, which resending cannot change.
                 await self._try_next_remedy(driver, peer, name, is_repairable=found.in_store and not is_intended)
             if settled and peer.steps.get(name) == (found, _Step.LASTING):
                 (intended if is_intended else lasting).append(_describe(found, ours, theirs))

@@ -67,22 +67,23 @@ class Divergence(msgspec.Struct):
 
 def classify_differences(search: RangeSearch, agreement: Agreement) -> Divergence:
     """Group the results of a range search by row and classify each row."""
-    found = Divergence()
+    divergence = Divergence()
     rows: dict[tuple[int, bytes], DifferingRow] = {}
     for side, ours in ((search.ours, True), (search.theirs, False)):
         for item in side.items:
             name = side.names.get(item)
             if name is None:  # the item has changed or gone since the scan
-                found.moved += 1
+                divergence.moved += 1
+            # Rows are added below. The table index may come from the peer, so it is checked.
             elif isinstance(name, EventName) and name.table < len(agreement.tables):
                 row = rows.setdefault((name.table, name.key), DifferingRow(name.table, name.key))
                 kind = _add_event(row, name, side.why.get(item, comparison.UNEXPLAINED), ours=ours)
                 # Resending can repair an event that is missing for no reason, unless the only copy is damaged.
                 if kind is DifferenceKind.FAULT and name.state != comparison.DAMAGED:
-                    found.missing[0 if ours else 1].append(item)
+                    divergence.missing[0 if ours else 1].append(item)
     _add_differing_rows(rows, search, agreement)
-    found.differences = sorted(rows.values(), key=lambda each: (-each.kind, each.table, each.key))
-    return found
+    divergence.differences = sorted(rows.values(), key=lambda each: (-each.kind, each.table, each.key))
+    return divergence
 
 
 def _add_event(row: DifferingRow, name: EventName, code: int, *, ours: bool) -> DifferenceKind:

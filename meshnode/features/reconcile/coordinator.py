@@ -62,7 +62,10 @@ class ComparisonCoordinator:
         self._deleted_rows.start(open_drivers)
 
     def open(self, driver: SessionDriver, only: tuple[str, str] | None, on_items: OnItems) -> ComparisonInitiator:
-        """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature."""
+        """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature.
+
+        `only` limits it to one (schema, table). `on_items` receives the progress of the local scan.
+        """
         if not driver.session.compares:
             raise UsageError("the other device does not support `verify`: upgrade meshnode there")
         if driver.peer in self._initiators:
@@ -114,6 +117,7 @@ class ComparisonCoordinator:
         """Abort the comparisons on a closed connection."""
         self._checksums.ended(driver)
         self._deleted_rows.ended(driver)
+        # The peer may already have a newer connection, whose comparisons go on.
         initiator = self._initiators.get(driver.peer)
         responder = self._responders.get(driver.peer)
         if initiator is not None and initiator.driver is driver:
@@ -162,7 +166,7 @@ class ComparisonCoordinator:
         finally:
             # Rest about as long as this took, so that a peer cannot keep the node scanning.
             self._free_at[peer] = loop.time() + min(max(responder.worked_s, PAUSE_S), LONGEST_PAUSE_S)
-            if self._responders.get(peer) is responder:
+            if self._responders.get(peer) is responder:  # not if the peer has ended it or disconnected
                 del self._responders[peer]
                 responder.driver.send_comparison(CompareEnd(responder.id, reason))
 

@@ -76,34 +76,40 @@ class ComparisonInitiator:
     async def run(self) -> Outcome:
         """Agree on the tables, then search for differences. Raises TransportError if the peer does not finish."""
         peer_scope, only = self.driver.offered.scope, self._only
-        own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, peer_scope, only=only))
+        advertised = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, peer_scope, only=only))
         nonce = secrets.token_bytes(NONCE_BYTES)
         response = await self._exchange(
-            Compare(self.id, nonce, own.hlc, own.thinned, own.tables), self._response_timeout_s
+            Compare(self.id, nonce, advertised.hlc, advertised.thinned, advertised.tables), self._response_timeout_s
         )
         if not isinstance(response, Compare):
             raise self._protocol_failure("it did not list its tables")
-        theirs = response.tables
-        accepted = await self._storage.read(lambda tx: table_negotiation.accepted_tables(tx, peer_scope, theirs))
-        own_names = {(each.schema, each.name) for each in own.tables}
+        their_tables = response.tables
+        accepted_indexes = await self._storage.read(
+            lambda tx: table_negotiation.accepted_tables(tx, peer_scope, their_tables)
+        )
+        own_names = {(each.schema, each.name) for each in advertised.tables}
         if only is not None:  # the peer lists all of its tables regardless
-            accepted = [index for index in accepted if (theirs[index].schema, theirs[index].name) in own_names]
-        all_pairs = list(match_tables(own.tables, theirs).values())
-        pairs = [all_pairs[each] for each in accepted]
+            accepted_indexes = [
+                index
+                for index in accepted_indexes
+                if (their_tables[index].schema, their_tables[index].name) in own_names
+            ]
+        all_pairs = list(match_tables(advertised.tables, their_tables).values())
+        pairs = [all_pairs[each] for each in accepted_indexes]
         agreement = agree(
             (nonce, response.nonce),
-            (own.hlc, within_skew(response.hlc, own.hlc)),
+            (advertised.hlc, within_skew(response.hlc, advertised.hlc)),
             pairs,
-            thinned=own.thinned or response.thinned,
+            thinned=advertised.thinned or response.thinned,
         )
-        search = RangeSearch(accepted)
+        search = RangeSearch(accepted_indexes)
         await self.run_search(search, agreement)
-        peer_names = {(each.schema, each.name) for each in theirs}
+        peer_names = {(each.schema, each.name) for each in their_tables}
         # The tables that are not compared, each with whether it was this side that left it out.
         excluded = [(*name, False) for name in sorted(own_names - peer_names)]
         if only is None:
             excluded += [(*name, True) for name in sorted(peer_names - {(each.schema, each.name) for each, _ in pairs})]
-        return Outcome(search, agreement, pairs, own, excluded)
+        return Outcome(search, agreement, pairs, advertised, excluded)
 
     async def run_search(self, search: RangeSearch, agreement: Agreement) -> None:
         """Run the search until it has no more queries."""
@@ -126,7 +132,7 @@ class ComparisonInitiator:
 
     async def _ask_peer(self, query: Query) -> tuple[Any, ...]:
         """Return the peer's answers to a query. TABLES makes it scan its data, so that has a longer timeout."""
-        if not query.of and query.what != comparison.TABLES:
+        if not query.of and query.what != comparison.TABLES:  # this step has questions only for the local side
             return ()
         self._request_no += 1
         request = CompareRequest(self.id, self._request_no, query.what, query.of)
@@ -154,8 +160,9 @@ class ComparisonInitiator:
             async with asyncio.timeout(seconds):
                 return await self._answer
         except TimeoutError:
-            slow = f" ({COMPARE_WAIT_S:g} s for all requests)" if seconds < COMPARE_IDLE_S else ""
-            raise TransportError(f"the other side did not answer within {seconds:.0f} s{slow}") from None
+            # A timeout below the usual one means that the budget for all requests was running out.
+            budget_note = f" ({COMPARE_WAIT_S:g} s for all requests)" if seconds < COMPARE_IDLE_S else ""
+            raise TransportError(f"the other side did not answer within {seconds:.0f} s{budget_note}") from None
         finally:
             self._answer = None
             if seconds <= COMPARE_IDLE_S:  # the peer's scan has a separate timeout

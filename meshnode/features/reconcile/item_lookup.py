@@ -96,6 +96,7 @@ class ItemLookup:
         )
 
     def _table(self, table: int) -> ComparedTable | None:
+        """Return a cached reader for an agreed table, or None if its rows cannot be compared."""
         if table not in self._tables:
             self._tables[table] = open_table(self._tx, self._agreement, table)
         return self._tables[table]
@@ -104,7 +105,7 @@ class ItemLookup:
         """Return the reason code for lacking an item that the peer identified."""
         if name.table >= len(self._entries) or not self._is_replicated[name.table]:
             return comparison.POLICY
-        if len(name.key) > EVENT_BYTES:
+        if len(name.key) > EVENT_BYTES:  # no valid event has such a key
             return comparison.UNEXPLAINED
         if isinstance(name, RowName):
             return self._explain_missing_row(name)
@@ -127,13 +128,15 @@ class ItemLookup:
     def _explain_missing_event(self, name: EventName) -> int:
         """Return the code of the first reason that explains why this side's scan lacks one of the peer's events."""
         tx, entry = self._tx, self._entries[name.table]
+        # A receipt is what remains of an event whose row was erased with `forget`.
         if held.has_receipt(tx, name.id) or name.hlc < entry.horizon:
             return comparison.HORIZON
+        # The author is unknown here, or was not allowed to write at that time.
         if self._membership.key_of(name.site) is None or self._membership.judge(name.site, name.hlc) is not None:
             return comparison.POLICY
-        arrived = self._reason_if_logged(name)
-        if arrived is not None:
-            return arrived
+        logged_reason = self._reason_if_logged(name)
+        if logged_reason is not None:
+            return logged_reason
         if self._is_waited_for(name, entry):
             return comparison.WAITED_FOR
         if not self._key_fits(name):

@@ -68,6 +68,7 @@ class LocalSide:
         return tuple(b"".join(found) for found in lists)
 
     def _cache_locations(self, found: dict[bytes, ItemLocation]) -> None:
+        """Remember where these items are stored, first emptying the cache if it would exceed its limit."""
         if len(self._locations) + len(found) > PLACES:
             self._locations.clear()
         self._locations.update(found)
@@ -84,6 +85,7 @@ class LocalSide:
         self._cache_locations(known)
 
     def _lookup(self, tx: Tx, membership: Membership) -> ItemLookup:
+        """Build the lookup for NAMES and WHY queries, under the current policy, which may differ from the scan's."""
         stream = Stream(self._peer, SiteNumbers().find(tx, self._peer) or _NOWHERE, self._path)
         replicated, numbers = ReplicatedTables(tx, self._offered), TableNumbers()
         tables = self._scan.agreement.tables

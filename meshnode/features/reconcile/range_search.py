@@ -52,7 +52,11 @@ class OneSidedItems(msgspec.Struct):
 
 
 class RangeSearch:
-    """The initiator's state for one comparison."""
+    """The initiator's state for one comparison.
+
+    `ours` and `theirs` collect the items that only that side has. `_unnamed`, `_unexplained` and `_to_resend` are pairs
+    of queues: our items, then the peer's. Either side may answer only a prefix of a query; the rest stays queued.
+    """
 
     def __init__(self, tables: Sequence[int]) -> None:
         self.own_totals: tuple[TableTotals, ...] = ()
@@ -184,7 +188,10 @@ class RangeSearch:
         self._unnamed[which].extend(items[:room])
 
     def _queue_why_queries(self) -> None:
-        """Queue the `why` queries once every item is identified."""
+        """Queue the `why` queries once every item is identified.
+
+        An item without a name has changed or gone since the scan, and is skipped.
+        """
         if any(self._unnamed):
             return
         for side, waiting in zip((self.ours, self.theirs), self._unexplained, strict=True):
@@ -209,6 +216,7 @@ def _prefix_that_fits(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
 
 
 def _names_that_fit(side: OneSidedItems, items: Iterable[bytes]) -> tuple[Name, ...]:
+    """Return the names of as many of these items as fit in one frame."""
     names = (side.names[item] for item in items)
     return _prefix_that_fits((name, name_bytes(name)) for name in names if name is not None)
 
@@ -218,7 +226,10 @@ def _split_items(packed: bytes) -> dict[bytes, None]:
 
 
 def _store_names(side: OneSidedItems, asked: Query, waiting: deque[bytes], names: Sequence[Name | None]) -> int:
-    """Store names up to the memory limit, and return the number of items dropped."""
+    """Store the answers to a NAMES query and take their items off `waiting`.
+
+    Items beyond the memory limit are removed from `side`. Return their number.
+    """
     left_out = 0
     for item, name in zip(asked.of, names, strict=False):
         waiting.popleft()

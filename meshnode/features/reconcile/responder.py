@@ -42,29 +42,31 @@ class ComparisonResponder:
 
     async def run(self) -> str:
         """Serve the comparison and return the reason for ending it. Raises TimeoutError if the peer goes idle."""
-        theirs, offered = self._opening.tables, self.driver.offered.scope
-        named = [(each.schema, each.name) for each in theirs]
-        own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, named=named))
+        their_tables, peer_scope = self._opening.tables, self.driver.offered.scope
+        named = [(each.schema, each.name) for each in their_tables]
+        advertised = await self._storage.read(
+            lambda tx: table_negotiation.advertise_tables(tx, peer_scope, named=named)
+        )
         nonce = secrets.token_bytes(NONCE_BYTES)
-        self.driver.send_comparison(Compare(self.id, nonce, own.hlc, own.thinned, own.tables))
+        self.driver.send_comparison(Compare(self.id, nonce, advertised.hlc, advertised.thinned, advertised.tables))
         first = await self._receive_request(1)
-        if first.what != comparison.TABLES or any(each >= len(own.tables) for each in first.of):
+        if first.what != comparison.TABLES or any(each >= len(advertised.tables) for each in first.of):
             raise ProtocolError("the first comparison request must select from the listed tables")
-        pairs = list(match_tables(theirs, own.tables).values())
+        pairs = list(match_tables(their_tables, advertised.tables).values())
         agreement = agree(
             (self._opening.nonce, nonce),
-            (within_skew(self._opening.hlc, own.hlc), own.hlc),
+            (within_skew(self._opening.hlc, advertised.hlc), advertised.hlc),
             [pairs[each] for each in first.of],
-            thinned=self._opening.thinned or own.thinned,
+            thinned=self._opening.thinned or advertised.thinned,
         )
         with self._timed():
             side = await self.scan_task.run(agreement, self.driver)
-        scan_s = self.worked_s
+        scan_s = self.worked_s  # the scan does not count toward the time limit
         await self._answer(side, first)
-        no = 2
-        while no <= COMPARE_REQUESTS and self.worked_s - scan_s <= COMPARE_WORK_S:
-            await self._answer(side, await self._receive_request(no))
-            no += 1
+        request_no = 2
+        while request_no <= COMPARE_REQUESTS and self.worked_s - scan_s <= COMPARE_WORK_S:
+            await self._answer(side, await self._receive_request(request_no))
+            request_no += 1
         return "the request or time limit of one comparison was reached"
 
     @contextmanager

@@ -123,7 +123,7 @@ class ComparedTable:
         return rows
 
     def _clocks(self, found: Sequence[tuple[bytes, bytes, str | None]]) -> list[tuple[Rank | None, _Groups]]:
-        """Decode each row's clocks into canonical order."""
+        """Decode stored (key, state, reason) rows into (tombstone, groups), sorted so that both sides hash alike."""
         try:
             clocks = clock_groups([state for _, state, _ in found])
         except (msgspec.DecodeError, TypeError) as error:
@@ -146,7 +146,7 @@ class ComparedTable:
         return tuple(None if at in unwritten else value for at, value in enumerate(values))
 
     def _values(self, keys: Sequence[Any]) -> list[Any]:
-        """Return the SQL values for each key, or MISSING."""
+        """Return the SQL values for each key, or MISSING. A key is None if it belongs to an earlier primary key."""
         key_width = self._key_width
         # One range scan is faster than lookups, for as long as SQL's order matches that of the encoded keys.
         if self._try_range_scan and len(keys) > _SHORT and keys[0] is not None:
