@@ -40,7 +40,7 @@ from meshnode.features.adoption.migrations import announce, empty_file, table_se
 from meshnode.features.adoption.profiles import fit, sharing
 from meshnode.features.adoption.questions import flags
 from meshnode.features.adoption.session import FileChangedError, Session
-from meshnode.features.adoption.sync import bindings
+from meshnode.features.adoption.sync import bindings, missed_deletes
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.adoption.unknown_rows import UnknownRows
@@ -155,7 +155,7 @@ class Preparation:
         unwatched = [table.name for table in tables if not setup.is_watched(catalog, table)]
         # Without triggers, deletes leave no note. If the file was ahead of the store, no base shows them either.
         if unwatched and stamp is not None and session.state.was_ahead:
-            session.update(partial(_note_gap, unwatched, stamp))
+            session.update(partial(missed_deletes.note_gap, unwatched, stamp.at_ms))
         if has_base:
             self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
         else:  # every row will be matched anyway
@@ -493,12 +493,6 @@ class Preparation:
         self.warnings = [
             f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()
         ]
-
-
-def _note_gap(unwatched: list[str], stamp: Stamp, workspace: Workspace, state: FileState) -> None:
-    """Remember the tables that have neither triggers nor a base, so that deletes in them may have been missed."""
-    tables = sorted({*unwatched, *(state.gap.tables if state.gap else ())})
-    state.gap = CaptureGap(tables, stamp.at_ms, workspace.now_ms)
 
 
 def _token_problem(workspace: Workspace, table: BoundTable) -> str:

@@ -32,7 +32,7 @@ from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.migrations.seeds import Seeds
 from meshnode.features.adoption.root_rows import RootRows
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings, key_changes, path_spellings
+from meshnode.features.adoption.sync import base_rows, bindings, key_changes, missed_deletes, path_spellings
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capture import Capture, VersionChanged
 from meshnode.features.adoption.sync.matching import Matcher
@@ -289,6 +289,8 @@ class FileReader:
             yield from notes.values()  # the deleted rows
 
         self._read_with(matcher, table, rows())
+        if matcher.lacks_deleted_row and stamp is not None:
+            session.update(partial(missed_deletes.note_gap, [table.app.name], stamp.at_ms))
         check_moved_ids(session.state, table.app.name, matcher.moved)
         check_references(session, self._suspects, {table.app.name: matcher.moved})
 

@@ -11,7 +11,7 @@ from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 from sim.apps.actions import heal
-from sim.apps.scenarios import TEXT_KEYS, act, play
+from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
 
@@ -108,3 +108,22 @@ def test_a_released_file_is_not_compared_with_the_positions_of_a_rebuilt_log():
         assert [each.key for each in await b.node.conflicts()] == [{"id": 1}]
 
     assert play(script).findings == []
+
+
+@pytest.mark.parametrize("schema", [SCHEMA, TEXT_KEYS], ids=["rowid", "text"])
+def test_a_deleted_row_that_only_an_absent_member_has_returns_with_a_conflict(schema):
+    async def script(mesh):
+        a, b, c = mesh.members
+        mesh.cut(c)
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+        await act(mesh, a, "pause", "cut")
+        await b.stop()
+        await mesh.execute(b, "DELETE FROM t0")
+        await act(mesh, b, "rebuild")
+        await mesh.connect([b, c])
+        await asyncio.sleep(10)
+        await act(mesh, b, "sync")
+        (conflict,) = await b.node.conflicts()
+        assert (conflict.ours.value, conflict.theirs.value["a"]) == (None, "v1")
+
+    assert play(script, devices=3, schema=schema).findings == []

@@ -85,6 +85,7 @@ class Matcher:
         self, table: BoundTable, state: FileState, synced_ms: int, captured: int, new_ids: Iterator[int], root_id: Any
     ) -> None:
         self.moved: set[Any] = set()  # the keys of the rows that get another
+        self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
         self.former_keys: dict[Key, list[Key]] = {}  # by present key, where the notes may show a key change
         self._table = table
         self._state = state
@@ -351,12 +352,14 @@ class Matcher:
             rows = token_keys.rows_with_key(workspace.tx, table.no, key)
             seen = [token for token, _ in rows if not self._is_newer_than_file(token, None)]
             if self._state.existing is not Existing.COPY or not seen:
+                self.lacks_deleted_row |= self._may_have_synced(note)
                 return
             key[table.token] = seen[0]
         row = (table.no, table.encode_key(key))
         if self._is_signed(workspace, row, note):
             return
         stored = store_rows.load(workspace.tx, table, row[1])
+        self.lacks_deleted_row |= stored is None and self._may_have_synced(note)
         if note.inserted_ms:
             self._inserted.add(row[1])
         is_in_file = base_rows.get(workspace.tx, row) is not None
@@ -374,6 +377,10 @@ class Matcher:
         base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
         base_rows.replace(workspace.tx, row, None, base)
         workspace.enqueue(row, Queue.WRITTEN, at_ms)
+
+    def _may_have_synced(self, note: Note) -> bool:
+        """Return whether other members may have a noted row that the store lacks."""
+        return self._state.existing is Existing.COPY and (self._state.was_ahead or not note.inserted_ms)
 
     # --- Tables with tokens
 

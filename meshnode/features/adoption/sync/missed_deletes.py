@@ -1,8 +1,9 @@
 """Record conflicts for rows that return to a file which may have deleted them unnoticed.
 
 Deletes leave no trace during a *gap*, when there are neither triggers nor a record of the file's rows: after
-`meshnode release`, or if the application rebuilds a table while the store is lost. A missing row may also be one that
-the file never showed, so it comes back, and the user can choose the delete.
+`meshnode release`, or if the application rebuilds a table while the store is lost. A recorded delete cannot be signed
+either while a restored store lacks its row. A missing row may also be one that the file never showed,
+so it comes back, and the user can choose the delete.
 """
 
 from __future__ import annotations
@@ -19,10 +20,18 @@ from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
-from meshnode.store.tables.adopted_files import CaptureGap
+from meshnode.store.tables.adopted_files import CaptureGap, FileState
 from meshnode.store.tables.pending_rows import RowId, by_table
 
 _TEXT: Final = "shown again: it was missing, and may have been deleted while changes were not recorded"
+
+
+def note_gap(tables: Iterable[str], synced_ms: int, workspace: Workspace, state: FileState) -> None:
+    """Remember that deletes in these tables may have been missed since the checkout at `synced_ms`."""
+    known = state.gap or CaptureGap([], 0, 0)
+    names = sorted({*tables, *known.tables})
+    hidden = frozenset() if state.released_position is None else known.hidden  # they are as of the release
+    state.gap = CaptureGap(names, max(synced_ms, known.synced_ms), workspace.now_ms, hidden=hidden)
 
 
 def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> None:
