@@ -91,7 +91,7 @@ def _acknowledged_start(tx: Tx, stream: Stream) -> BundleStart:
         return GENESIS  # the stalled stream has already been reported
     # The cursors have passed items that the peer rejected, so start before the first that is still to be resent.
     resent = [each.items for each in staged if each.items.kind in (EVENTS_RESENT, RECORDS_RESENT)]
-    records_open = resend_queue.lowest(tx, stream, resend_queue.RECORD) is not None or any(
+    must_resend_records = resend_queue.lowest(tx, stream, resend_queue.RECORD) is not None or any(
         items.kind == RECORDS_RESENT for items in resent
     )
     cursors = list(outbound.cursors)
@@ -99,8 +99,9 @@ def _acknowledged_start(tx: Tx, stream: Stream) -> BundleStart:
     if lowest is not None:
         cursors.append(lowest - 1)
     cursors += [min(items.positions) - 1 for items in resent if items.kind == EVENTS_RESENT and items.positions]
+    # After the stream was reopened, the peer may still be at a frame of an epoch that this one `replaces`.
     checkpoints = [(outbound.epoch, outbound.settled_no), *((each.epoch, each.no) for each in outbound.replaces)]
-    return BundleStart(min(cursors), 0 if records_open else outbound.record_cursor, tuple(checkpoints))
+    return BundleStart(min(cursors), 0 if must_resend_records else outbound.record_cursor, tuple(checkpoints))
 
 
 def apply_report(context: Context, tx: Tx, stream: Stream, reported: Inbound | None) -> None:
@@ -136,6 +137,7 @@ def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
 def received_positions(context: Context, tx: Tx, peer: bytes) -> Inbound | None:
     """Return how far this node has imported the peer's latest bundle, or None. Our next bundle confirms that."""
     state = inbound.read_inbound(tx, stream_of(context, tx, peer, BUNDLE_PATH))
+    # There is no digest until a frame of the bundle has been committed.
     return None if state is None or state.digest is None else Inbound(state.epoch, state.next, state.digest)
 
 

@@ -45,6 +45,10 @@ class BundleService:
     async def export_events(
         self, file: str | Path, *, peer: str | None = None, force: bool = False, spool_key: bytes | None = None
     ) -> AsyncIterator[ExportView]:
+        """Write a bundle for `peer`, or for any member, and yield progress.
+
+        The command line passes `spool_key` to encrypt the temporary file that it copies to a pipe.
+        """
         to = await self._recipient(peer)
         await asyncio.to_thread(check_output_path, self._runtime.home, Path(file))
         path = await asyncio.to_thread(Path(file).absolute)
@@ -81,6 +85,7 @@ class BundleService:
         """Write a planned bundle. The caller closes the writer."""
         await asyncio.to_thread(writer.write, plan.header())
         frames, throttle = exporter.BundleFrames(plan, wall_ms), _Throttle()
+        # A blob has one more part than chunks: the list of their digests.
         for blob, number in ((each, part) for each in plan.blobs for part in range(each.chunks + 1)):
             read = partial(content.part_frames, blob=blob, number=number, offered=plan.offered, now_ms=wall_ms())
             await asyncio.to_thread(writer.write, await self._runtime.storage.read(read))
@@ -115,6 +120,7 @@ class BundleService:
             if throttle.is_due():
                 yield importer.view()
         await blobs.finish()
+        # The import may have queued history requests, which connected peers can answer too.
         await self._runtime.peers.ask()
         yield importer.view(done=True)
 
@@ -133,6 +139,7 @@ class BundleService:
     async def _import_frame(self, importer: BundleImporter, read: Read) -> None:
         """Commit a frame or the final watermarks. A frame from an earlier import is only counted."""
         part, frame, checked = read
+        # `settle` is false once a frame had a rejected item. The cursor then stays, so that the peer sends it again.
         peer, epoch, settle = importer.head.site, importer.epoch, importer.total.settled
         # Table definitions go after the membership records that admit their signers, and before the events.
         if not isinstance(part, Records):
@@ -163,7 +170,10 @@ class BundleService:
             self._runtime.peers.log_grew()
 
     async def _recipient(self, peer: str | None) -> Member | None:
-        """Return the member with this name or site ID. Raises UsageError if this copy may not publish."""
+        """Return the member with this name or site ID, or None if `peer` is None.
+
+        Raises UsageError if sending is paused because this database may be a copy.
+        """
         incarnation = self._runtime.incarnation()
 
         def read(tx: Tx) -> tuple[bool, Member | None]:
@@ -182,6 +192,10 @@ class BundleService:
             raise NotFoundError(text) from error
 
     async def _notify_peers(self, *, membership_changed: bool, own_events_returned: bool = False) -> None:
+        """Tell the open connections about imported data, so that they pass it on.
+
+        `own_events_returned` means that the bundle answered a request for this device's own events, as after a restore.
+        """
         if own_events_returned:
             self._runtime.peers.own_events_returned()
         if membership_changed:
@@ -221,6 +235,7 @@ class _Throttle(msgspec.Struct):
     last: float = 0.0
 
     def is_due(self) -> bool:
+        """Return whether to report progress now. If so, start the next interval."""
         now = asyncio.get_running_loop().time()
         due = now - self.last >= PROGRESS_INTERVAL_S
         self.last = now if due else self.last

@@ -29,6 +29,7 @@ def doubtful_above(tx: Tx, now_ms: int) -> Hlc:
 
     This device's clock may be the wrong one, so the last seen peer's time is used if it is earlier.
     """
+    # If a peer was last seen in the future, our clock has been set back since, so its stored offset is outdated.
     seen = (peer for peer in peers.read_all(tx).values() if peer.last_seen_ms <= now_ms)
     last = max(seen, key=lambda peer: peer.last_seen_ms, default=None)
     peer_ms = now_ms + (last.clock_offset_ms if last else 0)
@@ -46,7 +47,7 @@ class FutureData:
         self._now_ms = now_ms
 
     def events(self, site: bytes) -> Iterator[clock_ranges.FutureEvent]:
-        """Yield a site's future events in clock order."""
+        """Yield a site's future events in clock order, except those dropped by a void, a retirement or its role."""
         entries = clock_ranges.of_site_above(self._tx, site, self.limit)
         return (entry for entry in entries if self._membership.judge(site, entry.hlc) is None)
 
@@ -64,6 +65,7 @@ class FutureData:
 
     def other_authors(self) -> list[str]:
         """Return the names of the other signers of future data, which only they can reissue."""
+        # `counted` has the membership records that take effect.
         sites = {record.signer for record in self.records if record.record_id in self._membership.counted}
         sites.update(site for site in self._membership.by_site if any(self.events(site)))
         return [site_label(self._membership, site) for site in sorted(sites - {self.site})]
@@ -96,6 +98,7 @@ class FutureData:
         in_flight = {(resend_queue.kind_of(row.items), position) for row in staged for position in row.items.positions}
 
         def is_accepted(kind: int, position: int, cursor: int) -> bool:
+            # The cursor also passes rejected items, which are then queued or in flight again.
             resent = (kind, position) in in_flight or resend_queue.contains(tx, stream, position, kind)
             return position <= cursor and not resent
 

@@ -31,7 +31,10 @@ class ClockMonitor:
         self._disagreed = False  # whether a peer's clock has differed from ours since the last reconnect
 
     async def on_hello(self, peer_hello: PeerHello) -> None:
-        """Recover if this hello allows it. The job is queued before the link can send future-dated events."""
+        """Repair an HLC that is ahead, if the peer's time confirms our system clock.
+
+        The job is queued before the connection can send future-dated events. After a StoreError, `run` retries.
+        """
         context, peer = self._context, peer_hello.hello.site
         self._disagreed |= abs(peer_hello.clock_offset_ms) >= CLOCK_OFFSET_NOTICE_MS
 
@@ -51,6 +54,7 @@ class ClockMonitor:
         while True:
             await asyncio.sleep(POLL_S)
             clock_was_set = abs(self._wall_offset_ms() - offset_ms) >= CLOCK_OFFSET_NOTICE_MS
+            # A repair signs a void record, so new voids may have cancelled another device's future-dated changes.
             retry = self._context.membership.voids != voids or time.monotonic() >= self._retry_at
             offset_ms, voids = self._wall_offset_ms(), self._context.membership.voids
             may_agree_now = clock_was_set and self._disagreed

@@ -69,6 +69,7 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     _check_recoverable(context, future, recovery_key, now_ms)
     _check_own_role(context, future, keys)
     written = (write.hlc for write in own_writes(context, tx, future.limit))
+    # Leave out writes that are dropped anyway, such as those that an earlier recovery has voided.
     events = [hlc for hlc in written if context.membership.judge(context.site, hlc) is None]
     records = [record for record in future.records if record.signer in keys]
     if not (events or records or is_ahead(context)):
@@ -78,6 +79,7 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     readings = {site: [record.issued for record in records if record.signer == site] for site in keys}
     readings[context.site] += events
     if events:
+        # Events that have left this log may survive on peers and in bundles, so the void must cover them too.
         readings[context.site] += clock_bounds.removed_readings(tx, future.limit)
     voids = [_sign_void(context, keys[site], hlcs, now_ms) for site, hlcs in readings.items() if hlcs]
     # Voids go last: a peer that got one a frame before the new vouch would purge that member's writes.
@@ -90,6 +92,10 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
 
 
 def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteKey | None, now_ms: int) -> None:
+    """Raise an error if the system clock is implausible, or the recovery key is wrong or needed and not given.
+
+    The recovery key is the mesh's `founder` key, and only it can reissue the records that it signed.
+    """
     if now_ms < EARLIEST_PLAUSIBLE_MS:
         raise UsageError(f"the system clock shows {time_text(now_ms)}, which cannot be right; set it first")
     if recovery_key is not None and recovery_key.public_key != context.founder:
@@ -104,10 +110,12 @@ def _check_own_role(context: Context, future: FutureData, keys: dict[bytes, Site
     Changes with corrected dates would precede that promotion, and so would have no effect.
     """
     membership = context.membership
+    # A demotion to reader, or the role that this device had anyway, is no promotion.
     harmless = (READER, membership.role_at(context.site, future.limit))
     for record in future.records:
         body = record.body
         promotes = isinstance(body, Role) and body.site == context.site and body.role not in harmless
+        # A record signed by one of our `keys` is reissued too, and one that is not `counted` has no effect.
         if promotes and record.signer not in keys and record.record_id in membership.counted:
             raise MembershipError(
                 f"{site_label(membership, record.signer)} gave this device its role at a future date; run "
@@ -122,6 +130,7 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
     clock_ranges.forget_evidence(tx, limit)
     watermarks.retract(tx, context.sites.number(tx, context.site), lambda hlc: hlc > limit)
     for entry in context.tables.registered(tx):
+        # A table that was evicted up to a future date would refuse current events, and needs its history again.
         if entry.horizon > limit:
             drop_horizon(context, tx, entry)
             request_table_history(context, tx, entry)
@@ -169,6 +178,7 @@ def _reissue_records(
 
 
 def _report(context: Context, tx: Tx, events: int, records: Sequence[Record]) -> None:
+    """Replace the notices about the wrong clock with one that says what was reissued."""
     notices.end(tx, CLOCK_AHEAD)
     notices.end(tx, "clock-behind", context.site)
     text = (

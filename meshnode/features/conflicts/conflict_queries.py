@@ -3,6 +3,8 @@
 Conflicts are stored in two *ledgers*: the engine's, for concurrent writes (`Conflict`), and that of adopted files
 (`FileConflict`). Those between *origins*, devices that each keep a version of the same content, are computed from the
 rows. A *content ID* is a row's key as text, without its origin.
+
+A side is `kept` if its value is at hand. Otherwise it must be read from the log, which may no longer have it.
 """
 
 from __future__ import annotations
@@ -107,6 +109,7 @@ class ConflictQueries:
         return await self._runtime.storage.read(read)
 
     async def conflict_changes(self, *, since: int | None = None) -> AsyncIterator[ConflictView]:
+        """Yield each conflict when it changes: after the sequence number `since`, or from now on if that is None."""
         check_sequence_number(since)
         if self._runtime.closed:
             return
@@ -141,7 +144,10 @@ def count_open(tx: Tx) -> tuple[int, int]:
 def stored_conflicts(
     tx: Tx, table_no: int | None, content_id: str | None, *, everything: bool, limit: int
 ) -> list[Conflict | FileConflict]:
-    """Return the latest conflicts of both ledgers: enough to fill `limit`, or all about one content ID."""
+    """Return the latest conflicts of both ledgers: enough to fill `limit`, or all about one content ID.
+
+    `everything` includes closed conflicts. One that both ledgers have is returned only as the file's.
+    """
     repeated = file_conflicts.all_repeated(tx)
     most = limit + len(repeated) if content_id is None else _NO_LIMIT
     of_engine = conflict_store.page(tx, table_no=table_no, everything=everything, limit=most)
@@ -182,11 +188,13 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict | FileConflict])
 
 def _ancestor(tx: Tx, sites: SiteNumbers, found: Conflict) -> Side | None:
     """Return the write from which both sides of a conflict started, without its value, if their ancestry tells."""
+    # Only a conflict about a cell has one, and only if it was derived from ancestry rather than inferred without it.
     if found.column is None or not found.derived:
         return None
     with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the conflict
         table = open_replicated_table(tx, TableNumbers().numbered(tx, found.table_no))
         state = row_states.get(tx, found.table_no, found.key_bytes)
+        # A string is the reason why the table is unusable.
         if isinstance(table, str) or state is None:
             return None
         heads = HeadReader(tx, sites, table, Periods(schema_records.announcements(tx))).of_history(
@@ -199,12 +207,16 @@ def _ancestor(tx: Tx, sites: SiteNumbers, found: Conflict) -> Side | None:
 
 
 def _complete_prefix(page: list[ConflictView]) -> list[ConflictView]:
-    """Cut a page before the first truncated conflict. It starts the next page, where it always fits."""
-    lacks = (at for at, each in enumerate(page) if at and _is_truncated(each))
-    return page[: next(lacks, len(page))]
+    """Cut a page before the first conflict that the size budget has truncated, so that it starts the next page.
+
+    The page's first conflict always stays, so that the subscriber makes progress.
+    """
+    truncated = (index for index, each in enumerate(page) if index and _is_truncated(each))
+    return page[: next(truncated, len(page))]
 
 
 def _is_truncated(view: ConflictView) -> bool:
+    """Return whether the key or a value was left out to keep the list within its size budget."""
     return not view.key or any(side and side.left_out for side in (view.ours, view.theirs, view.ancestor))
 
 
@@ -215,7 +227,10 @@ class _SizeBudget:
         self._left = CONFLICT_LIST_BYTES
 
     def reserve(self, value: Any) -> bool:
-        """Return whether the value fits. Small values always do, because the number of conflicts is bounded."""
+        """Charge a value to the budget, and return whether it fits.
+
+        Small values always do, because the number of conflicts is bounded.
+        """
         size = _size(value)
         self._left = max(self._left - size, 0)
         return self._left > 0 or size <= CONFLICT_VALUE_BYTES
@@ -234,6 +249,10 @@ def _size(value: Any) -> int:
 def _view(
     tx: Tx, found: Conflict, names: dict[bytes, str], sites: SiteNumbers, table: str, budget: _SizeBudget
 ) -> ConflictView:
+    """Format one of the engine's conflicts, leaving out the key and values that exceed the budget.
+
+    `names` maps sites to device names. `other` is the cell's current value if that is neither side's.
+    """
     key: Any = cbor.decode_untrusted(found.key_bytes) if budget.reserve(found.key_bytes) else {}
     (ours, ours_left_out), (theirs, theirs_left_out) = (
         _load_side(tx, sites, each, found, budget) for each in (found.ours, found.theirs)
@@ -254,6 +273,7 @@ def _view(
         recorded_ms=found.recorded_ms,
         change=found.change,
         content_id=versions.content_id_of(key),
+        # An undecided conflict with a delete may have left only the edited columns of the row.
         detail=_INCOMPLETE if found.column is None and found.watched and is_incomplete(tx, found) else "",
     )
 
@@ -269,6 +289,7 @@ def is_incomplete(tx: Tx, found: Conflict) -> bool:
 
 
 def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str, budget: _SizeBudget) -> ConflictView:
+    """Format a conflict of an adopted file or between origins, leaving out what exceeds the budget."""
     key: Any = cbor.decode_untrusted(found.row[1]) if budget.reserve(found.row[1]) else {}
     ours, theirs = (
         _side_view(Side(each.rank, each.value), names, left_out=False)
@@ -294,6 +315,7 @@ def _file_view(tx: Tx, found: FileConflict, names: dict[bytes, str], table: str,
         recorded_ms=found.recorded_ms,
         change=found.change,
         kind=found.detail.kind,
+        # The text describes the present state, so show it only while the row is hidden or invalid, or the cycle lasts.
         detail=found.detail.text if found.active or _is_unresolved_cycle(found) else "",
         content_id=versions.content_id_of(key),
         preferred=site_text(found.detail.first.site) if chosen else None,
@@ -308,6 +330,7 @@ def file_sides(tx: Tx, found: FileConflict) -> tuple[Version, Version]:
     """Return our side and theirs. If this device wrote neither, the hidden row or the lower origin comes first."""
     sides = [found.detail.first, found.detail.second]
     own = meta.read_bytes(tx, meta.SITE)
+    # Between origins, the chosen side is stored first. Sort them, so that a choice does not swap the sides.
     if found.detail.kind == versions.KIND:
         sides.sort(key=attrgetter("site"))
     first, second = sides
@@ -351,6 +374,7 @@ def _side_view(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideVi
         value=without_internal(side.value) if isinstance(side.value, dict) else side.value,
         hlc=hlc_of_rank(side.rank)[:],
         event=side.event_id.hex(),
+        # A value that was left out for its size is not reported as lost.
         kept=side.kept or left_out,
         left_out=left_out,
     )
@@ -375,9 +399,11 @@ def visible_side(
     state = RowState() if stored is None else stored[0]
     if column is None:  # an edit against a delete: the edit is shown if the row exists
         write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
+        # The row does not count if its adopted file hides it for having only the edited columns.
         exists = state.exists and not file_conflicts.hides_remainder(tx, row)
         if exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):
             return "neither", None  # the key was inserted again
+        # The write is shown if the row exists, and the delete if it does not.
         who = "ours" if ours.is_write is exists else "theirs" if theirs.is_write is exists else "neither"
         return who, None
     winner = state.columns.get(column)

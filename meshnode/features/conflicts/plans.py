@@ -1,6 +1,10 @@
 """Work out the writes that a decision takes, without signing them, and then carry it out.
 
 The same plan previews a choice for the user and resolves the conflict, so a choice that is offered does what it says.
+
+A *pick* is the decision on one conflict: one of its sides, or a dict with the user's own cells. The *workspace* gives
+access to the adopted file that shows the table, and is None if there is no usable one. A change whose `columns` is None
+deletes its row.
 """
 
 from __future__ import annotations
@@ -116,11 +120,12 @@ class Plan:
             table = workspace.tables[entry.row[0]]
             if problem := table.checks.problem(self._planned_values(workspace, entry.row)):
                 raise UsageError(f"table {table.text!r} refuses this value: {problem}")
+            # A value that is meant to end a clash on a unique index must not start another.
             if entry.kind is Kind.UNIQUE and (rivals := self.rivals(entry.row)):
                 raise UsageError(f"{self._scope.causes.phrase(rivals[0])} has this value already: choose another")
 
     def rivals(self, row: RowId) -> list[RowId]:
-        """Return the shown rows that have a unique value which a written row would need."""
+        """Return the other shown rows that would clash with this row's planned values on a unique index."""
         workspace = self._scope.workspace
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
@@ -230,16 +235,17 @@ class Plan:
                     file_resolution.restore_parents(workspace, row, BaseRow(self._planned_values(workspace, row)))
                 )
         deletes = [(row, rank) for row in self.restored if (rank := self._tombstone(row))]
+        # A row that outlived a delete needs no restoring, but that delete may still have removed its children.
         kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
         deletes += [(entry.row, entry.delete.rank) for entry in kept]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]
         # A child with two parents may have to wait for the second.
         while waiting:
-            left = [row for row in waiting if not self._restore_child(workspace, row)]
-            if len(left) == len(waiting):
+            unrestored = [row for row in waiting if not self._restore_child(workspace, row)]
+            if len(unrestored) == len(waiting):
                 break
-            waiting = left
+            waiting = unrestored
         self.left_deleted = waiting
 
     def _is_gone(self, workspace: Workspace, row: RowId) -> bool:
@@ -247,12 +253,15 @@ class Plan:
         table, state = workspace.tables.get(row[0]), row_states.get(self._tx, *row)
         if table is None or state is None or state.exists:
             return False
+        # `trace` returns the new key, as bytes, if the delete was part of a key change.
         return not isinstance(key_changes.trace(workspace, table, row[1]), bytes)
 
     def _restore_child(self, workspace: Workspace, row: RowId) -> bool:
         """Plan to bring back a row. Return False if a parent that it needs stays deleted, or its values are gone."""
-        needed = (each for key, each in self._scope.causes.family.parents(row) if key.on_delete != "SET NULL")
-        if any(each != row and each not in self.changes and self._tombstone(each) for each in needed):
+        required_parents = (
+            parent for reference, parent in self._scope.causes.family.parents(row) if reference.on_delete != "SET NULL"
+        )
+        if any(parent != row and parent not in self.changes and self._tombstone(parent) for parent in required_parents):
             return False
         try:
             self._add(repairs.restore_row(workspace, workspace.tables[row[0]], row[1], None))
@@ -298,6 +307,7 @@ def shown_descendants(workspace: Workspace, rows: Sequence[RowId]) -> list[RowId
     tx, found, todo = workspace.tx, dict.fromkeys(rows), list(rows)
     while todo:
         parent = base_rows.get(tx, row := todo.pop())
+        # A claim is one of the row's encoded unique values, through which children refer to it.
         for claim in parent.claims if parent is not None and not parent.hidden else ():
             for _, child in base_rows.linked(tx, row[0], claim, Role.CHILD):
                 if child not in found and _depends_on(workspace, child, row[0], claim):

@@ -36,7 +36,10 @@ Choice: TypeAlias = Side | dict[str, Cell]
 
 
 def confirmation(context: Context, tx: Tx, conflict: Conflict) -> list[LocalChange]:
-    """Return a write without effect, which tells other devices of a decision that changes no value."""
+    """Return a write without effect, which tells other devices of a decision that changes no value.
+
+    The list is empty if this device may not write, or its events have no ancestry in which to name the conflict.
+    """
     if not (may_write(context) and writes_ancestry(context, tx)):
         return []
     entry = context.tables.numbered(tx, conflict.table_no)
@@ -48,6 +51,7 @@ def confirmation(context: Context, tx: Tx, conflict: Conflict) -> list[LocalChan
 
 def settled_with(tx: Tx, conflict: Conflict) -> set[bytes]:
     """Return the IDs of the conflicts that a decision ends everywhere: this one, and the others about its cell."""
+    # A conflict with a delete has no column, and ends only itself.
     others = conflict_store.derived(tx, conflict.table_no, conflict.key_bytes) if conflict.column else ()
     return {conflict.id, *(each.id for each in others if each.column == conflict.column and each.status is Status.OPEN)}
 
@@ -109,6 +113,7 @@ def changes_for(context: Context, tx: Tx, conflict: Conflict, wanted: dict[str, 
     if wanted is None:  # the delete was chosen
         return [LocalChange(entry.schema, entry.name, key, None)] if state.exists else []
     _, table = require_table(context, tx, entry.schema, entry.name)
+    # The row is deleted, or a delete has cleared columns that were not written again.
     if not (state.exists and whole_rows.is_whole(state, table.columns)):
         row = {**_undeleted(tx, entry, table, key), **wanted}
         incomplete = whole_rows.WholeRows(tx, entry, table).is_incomplete(conflict.key_bytes, state)
@@ -136,7 +141,10 @@ def _check_restorable(tx: Tx, entry: TableEntry, conflict: Conflict, state: RowS
 
 
 def _undeleted(tx: Tx, entry: TableEntry, table: ReplicatedTable, key: Mapping[str, Any]) -> dict[str, Cell]:
-    """Return a row's cells as if it had not been deleted. Cells that it still has may have left the log."""
+    """Return a row's cells as if it had not been deleted.
+
+    The table's current cells override those from the log, which may no longer have their events.
+    """
     key_bytes = cbor.encode(dict(key))
     cells = whole_rows.undeleted(whole_rows.history(tx, table.no, key_bytes), table)
     row = queries.Table(tx, entry.schema, entry.name).get(key)

@@ -63,6 +63,7 @@ class ConflictService:
     async def resolve_conflict(
         self, conflict_id: str, *, prefer: str | None = None, value: Value = UNSET
     ) -> ConflictReceipt:
+        """Resolve one conflict with the side of the device `prefer`, or with the user's own `value`."""
         if (prefer is None) is (value is UNSET):
             raise UsageError("to resolve a conflict, give either `prefer` or `value`")
         named = await self._runtime.storage.read(lambda tx: _find_by_any_id(tx, conflict_id))
@@ -114,6 +115,8 @@ class ConflictService:
         return await self._for_each_card(groups, lambda card: card.settle(chosen, value), writes=True)
 
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
+        """Stop listing a conflict on this device, without changing its row."""
+
         def decide(engine: Engine) -> ConflictReceipt:
             context = engine.context
             with context.transaction() as tx:
@@ -124,6 +127,7 @@ class ConflictService:
                     if not Entry.of(found).is_undecided:
                         raise UsageError(f"conflict {found.id.hex()} is already closed")
                     file_conflicts.set_status(tx, found.id, Status.ACKNOWLEDGED)
+            # A conflict between two events, rather than one of an adopted file. This opens its own transaction.
             if isinstance(found, Conflict):
                 acknowledge(context, found.id)
             with context.transaction() as tx:
@@ -132,6 +136,7 @@ class ConflictService:
         return await self._runtime.write(decide)
 
     async def _groups(self, conflict_ids: Sequence[str]) -> list[Group]:
+        """Look up conflicts by ID, and group them with the other open conflicts that have the same cause."""
         if isinstance(conflict_ids, str) or len(conflict_ids) > CONFLICTS_PER_PAGE:
             raise UsageError(f"`conflict_ids` must be a list of at most {CONFLICTS_PER_PAGE:,} IDs")
 
@@ -166,6 +171,7 @@ class ConflictService:
                 table_no, lambda space, _: job(_scope(space.context, space.tx, space, writes=writes)), writes=writes
             )
         except (BusyError, NotFoundError) as error:
+            # The table is not adopted, or its file is unavailable. Only choices that need the file fail with this text.
             problem = str(error)
 
         def run(context: Context, tx: Tx) -> T:
@@ -186,7 +192,10 @@ def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: boo
 
 
 def _reloaded(tx: Tx, group: Group) -> Group:
-    """Return a group as it is now, without the further conflicts that have ended since it was formed."""
+    """Read a group's conflicts again, and drop those that have been decided since, except the first.
+
+    An open conflict between origins is computed and not stored, so it keeps its earlier record.
+    """
     lead, *rest = (
         Entry.of(conflict_store.get(tx, each.record.id) or file_conflicts.get(tx, each.record.id) or each.record)
         for each in group.entries
@@ -207,21 +216,25 @@ def _side_of(tx: Tx, entry: Entry, site: bytes) -> Side:
     if site not in (first.site, second.site):
         both = f"{short_text(first.site)} and {short_text(second.site)}"
         raise UsageError(f"site {short_text(site)} has no value in this conflict: it is between {both}")
+    # Between two values of an adopted file, either may have won. A hidden row is always the first side.
     if first.site == second.site and isinstance(record, FileConflict) and record.detail.kind == file_conflicts.VALUE:
         return second if _has_first_won(tx, record) else first
     return first if first.site == site else second
 
 
 def _choose_origin(context: Context, conflict: FileConflict, prefer: str) -> ConflictReceipt:
+    """Prefer one device's version of a row to all that differ from it."""
     with context.transaction() as tx:
         site = find_site(prefer, _sites(tx, context.membership, conflict))
         decided = choose_origin(context, tx, conflict.row, site)
+        # If a third device was preferred, the named pair is not among those decided, so report another.
         receipt = _receipt(tx, conflict.id if conflict.id in decided else decided[0], site_text(site), None)
         return replace(receipt, status=Status.RESOLVED.value, content_id=content_id_of(conflict))
 
 
 def _has_first_won(tx: Tx, found: FileConflict) -> bool:
     """Return whether the first of one device's two values is shown, or was until a later write."""
+    # With one author, "ours" is the first side.
     shown, detail = file_visible_side(tx, found)[0], found.detail
     if shown != "neither" or detail.column is None:
         return shown == "ours"
@@ -231,7 +244,7 @@ def _has_first_won(tx: Tx, found: FileConflict) -> bool:
 
 
 def _find_by_any_id(tx: Tx, text: str) -> Conflict | FileConflict:
-    """Return the conflict with this ID or ID prefix, or else the one about this content ID."""
+    """Return the conflict with this ID or ID prefix, or else with this content ID: its row's key as text."""
     try:
         return _find_conflict(tx, text)
     except (UsageError, NotFoundError):
@@ -239,6 +252,7 @@ def _find_by_any_id(tx: Tx, text: str) -> Conflict | FileConflict:
         found: list[Conflict | FileConflict] = [
             pair for each in versions.contested(tx, content_id=text) for pair in each.pairs()[:1]
         ]
+        # The limit is ignored if a content ID is given.
         found += stored_conflicts(tx, None, text, everything=False, limit=0)
         if not found:
             raise
@@ -259,6 +273,7 @@ def _find_conflict(tx: Tx, text: str) -> Conflict | FileConflict:
         *conflict_store.find_by_prefix(tx, wanted),
         *file_conflicts.find_by_prefix(tx, wanted),
     ]
+    # Open conflicts between origins are not stored. Finding them scans tables, so they come last.
     found = found or [each for each in versions.open_conflicts(tx) if each.id.hex().startswith(wanted)]
     if not found:
         raise NotFoundError(f"no conflict has the ID {wanted}: run `meshnode conflicts --all` to list them")
@@ -276,6 +291,7 @@ def _sites(tx: Tx, membership: Membership, *conflicts: Conflict | FileConflict) 
 
 def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | None) -> ConflictReceipt:
     """Report a conflict's state after a decision: its status, and the side that is now in effect."""
+    # Adopted files store their conflicts separately. A full ID matches at most one.
     for each in file_conflicts.find_by_prefix(tx, conflict_id.hex()):
         shown = file_visible_side(tx, each)[0]
         return ConflictReceipt(

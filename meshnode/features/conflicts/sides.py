@@ -1,4 +1,8 @@
-"""The versions shown side by side on a *card*, which explains a group of conflicts with one cause to the user."""
+"""The versions shown side by side on a *card*, which explains a group of conflicts with one cause to the user.
+
+A group's `lead` is the conflict that decides the others. A record is a `Conflict` if it is between two events.
+Otherwise it is from an adopted file, or between *origins*, devices that each keep their own version of a row.
+"""
 
 from __future__ import annotations
 
@@ -50,21 +54,22 @@ class Candidate(msgspec.Struct):
 
 def candidates(causes: Causes, group: Group) -> list[Candidate]:
     """Return the distinct versions between which a person chooses, oldest first."""
-    found: dict[object, Candidate] = {}
+    by_identity: dict[object, Candidate] = {}
+    # Three or more versions of a cell or row make several conflicts. In other groups, only the lead has the versions.
     for entry in group.entries if group.lead.kind in (Kind.CELL, Kind.ORIGIN) else [group.lead]:
         loaded = [load_side(causes.tx, SiteNumbers(), side, entry.column) for side in entry.sides]
         shown = _shown_index(causes, entry, loaded)
         for at, side in enumerate(entry.sides):
             # One write can be in several conflicts. A file's values may have no event, so ranks cannot identify them.
             identity = side.rank if isinstance(entry.record, Conflict) or entry.kind is Kind.ORIGIN else id(side)
-            found.setdefault(identity, Candidate(entry, side, loaded[at], at == shown))
-    ordered = sorted(found.values(), key=lambda each: each.side.rank)
+            by_identity.setdefault(identity, Candidate(entry, side, loaded[at], at == shown))
+    ordered = sorted(by_identity.values(), key=lambda each: each.side.rank)
     totals, seen = Counter(each.side.site for each in ordered), Counter[bytes]()
     for each in ordered:
         site = each.side.site
         seen[site] += 1
-        place = {1: " first", 2: " second"}.get(seen[site], f" no. {seen[site]}") if totals[site] > 1 else ""
-        each.owner = f"{causes.device(each.side)}'s{place}"
+        ordinal = {1: " first", 2: " second"}.get(seen[site], f" no. {seen[site]}") if totals[site] > 1 else ""
+        each.owner = f"{causes.device(each.side)}'s{ordinal}"
     return ordered
 
 
@@ -101,14 +106,15 @@ def card_sides(causes: Causes, group: Group) -> list[CardSide]:
     lead = group.lead
     if lead.kind in (Kind.DELETE, Kind.ORPHAN):
         return _format_delete_sides(causes, group)
-    found = [each for each in candidates(causes, group) if lead.kind is Kind.CELL or each.side.is_write]
+    # A side without a value is NULL in a cell. Otherwise it is no version, as when a refused row has no valid one.
+    versions = [each for each in candidates(causes, group) if lead.kind is Kind.CELL or each.side.is_write]
     # Each is compared with the latest version, and the latest with the earliest.
-    sides = [_format_version(causes, each, found[0] if each is found[-1] else found[-1]) for each in found]
-    if lead.column is not None and not any(each.shown for each in found) and not causes.is_missing(lead.row):
+    sides = [_format_version(causes, each, versions[0] if each is versions[-1] else versions[-1]) for each in versions]
+    if lead.column is not None and not any(each.shown for each in versions) and not causes.is_missing(lead.row):
         # The cell has been written since, so show its present value too.
         now = {lead.column: causes.values(lead.row).get(lead.column)}
         later = CardSide(heading=_LATER, shown=True)
-        sides.append(_with_fields(later, causes, lead.row, now, _cells(found[-1]), clashing=now))
+        sides.append(_with_fields(later, causes, lead.row, now, _cells(versions[-1]), clashing=now))
     return sides
 
 
@@ -165,7 +171,8 @@ def _with_fields(
 ) -> CardSide:
     """Return a side with its most relevant cells: the `clashing` ones, those that differ from `other`, then the rest.
 
-    Key columns, and columns that are null in both versions, are left out.
+    Key columns, and columns that are null in both versions, are left out unless they clash or refer to a parent. A
+    foreign key is shown as its parent's name.
     """
     key, parents = queries.key_of(row[1]), causes.parent_names(row, cells)
     most = value_display.CHARACTERS if len(cells) == 1 else _CHARACTERS_IN_ROW
@@ -187,6 +194,7 @@ def _with_fields(
 
 
 def _cells(version: Candidate) -> Values:
+    """Return a version's values by column. If the conflict has no column, its value is a whole row already."""
     value: Any = version.loaded.value
     return (value or {}) if version.entry.column is None else {version.entry.column: value}
 

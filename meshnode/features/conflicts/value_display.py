@@ -63,6 +63,7 @@ def _text_and_note(value: Any) -> tuple[str, str]:
 
 def _indented(text: str) -> str:
     """Put each member of a JSON document on its own line. Any other text stays as it is."""
+    # Skip long text, and text with many brackets, because indenting deep nesting multiplies its size.
     if len(text) > _COMPARED or not 0 < text.count("[") + text.count("{") <= _JSON_BRACKETS:
         return text
     try:
@@ -98,7 +99,10 @@ def _shared_length(one: str, other: str) -> int:
 
 
 def _shortened(pieces: list[tuple[str, bool]], room: int) -> Iterator[TextPart]:
-    """Leave out the middle of long shared pieces, and whatever does not fit."""
+    """Fit pieces, each a text and whether it differs, into about `room` characters and `_PARTS` pieces.
+
+    A long shared piece loses its middle, unless it is the whole value. The text that does not fit is only counted.
+    """
     for at, (text, differs) in enumerate(pieces):
         room = max(room, 0) if at < _PARTS else 0
         if len(pieces) > 1 and not differs and len(text) > 3 * _CONTEXT and room:

@@ -95,6 +95,7 @@ class RowVersions:
 
     def _beats(self, one: OriginRow, other: OriginRow) -> bool:
         """Return whether the operator has preferred `one` to `other`."""
+        # A stored choice has the preferred version as its first side.
         stored = file_conflicts.get(self._tx, self._pair_id(one, other))
         return stored is not None and _digest(stored.detail.first.value) == one.digest
 
@@ -129,6 +130,7 @@ def versions_of(tx: Tx, table: queries.Table, key: Mapping[str, Any]) -> RowVers
     if not table.destination.has_origin:
         raise UsageError(f"table {table.destination.text!r} has no versions: {ORIGIN} is not part of its key")
     table.find(wanted)  # raises UsageError for an invalid key
+    # `wanted` matches no row, but `RowVersions` needs at least one key to identify the content.
     return RowVersions(tx, table, [wanted, *({**key, ORIGIN: site.hex()} for site in known_sites(tx))])
 
 
@@ -184,6 +186,7 @@ def _differing(tx: Tx, table: ReplicatedTable) -> Iterator[tuple[list[dict[str, 
 
 def _origin_row(table: queries.Table, key: Mapping[str, Any]) -> OriginRow | None:
     """Return the live row with this key, or None if there is none or another site has forged it."""
+    # The key was read from the SQL table, so it may have a type that no event's key can have.
     stored = table.find(key) if all(type(value) in (int, str, bytes) for value in key.values()) else None
     if stored is None or stored.row is None or stored.state.upsert is None:
         return None
@@ -192,7 +195,10 @@ def _origin_row(table: queries.Table, key: Mapping[str, Any]) -> OriginRow | Non
 
 
 def _digest(values: Mapping[str, Any]) -> bytes:
-    """Hash the values. Equal numbers, such as 1 and 1.0, count as the same, as they do in `_differing`."""
+    """Hash the values. Equal numbers, such as 1 and 1.0, count as the same, as they do in `_differing`.
+
+    Nulls are skipped, so that a null column and an unwritten one give the same digest.
+    """
     cells = [
         (name, int(value) if isinstance(value, float) and value.is_integer() else value)
         for name, value in sorted(values.items())

@@ -3,6 +3,8 @@
 The engine queues each row in which a column with a rule has a losing edit, and keeps that conflict unlisted. A row is
 then planned in a read transaction, merged on another thread, and written if it has not changed in between. What cannot
 be merged is listed. Each write-back includes more edits than the value that it replaces, so the process ends.
+
+A plan's `view` is the ancestry to sign with its write, and is None if it has nothing to write.
 """
 
 from __future__ import annotations
@@ -102,6 +104,7 @@ class WriteBacks:
                 log_deferred("merging concurrent edits", error)
                 is_empty = False
             with suppress(TimeoutError):
+                # Rows that were postponed or failed stay queued, and need a timer to be tried again.
                 async with asyncio.timeout(None if is_empty else RETRY_MS / 1000):
                     await storage.changed.until(partial(self._has_queued_since, seen))
 
@@ -118,6 +121,7 @@ class WriteBacks:
 
     async def _write(self, plans: Sequence[_Plan]) -> None:
         """Carry out plans in one transaction. If a result is refused, retry them in smaller parts."""
+        # A running node lets the edits' authors write first. An offline command cannot wait for them.
         delay_ms = EDITORS_FIRST_MS if self._runtime.running else 0
         try:
             await self._runtime.storage.transact(
@@ -134,6 +138,7 @@ class WriteBacks:
 def _fallback(refused: _Plan) -> _Plan:
     """Return what to try next for a row: each merged column alone, and then listing its conflicts."""
     columns = refused.columns or {}
+    # The first refusal is of all columns together. Later plans have one column, and keep the rest in `untried`.
     untried = dict(columns if len(columns) > 1 else refused.untried)
     if not untried:
         return _Plan(refused.queued)
@@ -164,6 +169,7 @@ def _plan(tx: Tx, periods: Periods, queued: QueuedRow) -> _Plan:
     plan, entry = _Plan(queued), TableNumbers().numbered(tx, queued.table_no)
     table = open_replicated_table(tx, entry)
     state = row_states.get(tx, queued.table_no, queued.key)
+    # The table is unusable or unregistered, or the row is gone. The empty plan has its conflicts listed.
     if isinstance(table, str) or state is None or not entry.registered:
         return plan
     heads = HeadReader(tx, SiteNumbers(), table, periods).of_history(queued.key, state)
@@ -181,6 +187,7 @@ def _plan(tx: Tx, periods: Periods, queued: QueuedRow) -> _Plan:
     undecided = {each.id for each in conflict_store.derived(tx, table.no, queued.key) if not each.is_dismissed}
     for clash in heads.clashes(table.merged_columns):
         name, conflict_id = clash.column, id_of(entry, queued.key, clash)
+        # Skip clashes with a delete, and those that have been dismissed.
         if name is None or conflict_id not in undecided:
             continue
         winner = heads.winner(name)
@@ -205,6 +212,7 @@ def _add_cell(tx: Tx, plan: _Plan, cell: _Cell) -> None:
         # A character has at most 4 bytes, so a larger value is too long to merge and need not be loaded.
         if type(value) is LargeValue and value.blob.size <= 4 * MERGE_CHARACTERS and value not in plan.content:
             stored = content.find(tx, value.blob)
+            # Wait for a download in progress, but not for one that has stalled.
             plan.awaits_content |= stored is not None and bool(stored.missing) and not stored.problem
             plan.content[value] = large_values.load(tx, value)
             plan.size += value.blob.size
@@ -217,6 +225,7 @@ def _merge_all(plans: Sequence[_Plan]) -> None:
         for cell in () if plan.awaits_content else plan.cells:
             value, merged = cell.winner.cells[cell.name], cell.winner.included(cell.name)
             for conflict_id, loser in cell.losers.items():
+                # The loser's edits that the value lacks so far, or None if the history cannot tell.
                 edits = cell.history.missing_edits(loser, merged)
                 result = CONFLICT if edits is None else _apply(plan, cell.rule, edits, value)
                 if result is not CONFLICT:
@@ -247,7 +256,10 @@ def _loaded(plan: _Plan, cell: Cell) -> Scalar | Unmergeable:
 
 
 def _check_file_accepts(tx: Tx, files: Files, table_no: int, change: LocalChange) -> None:
-    """Raise UsageError as the store would, if its table had the file's constraints."""
+    """Raise UsageError if a merged row would break a NOT NULL or CHECK constraint of its adopted file.
+
+    The store's own table lacks those constraints. A delete needs no check.
+    """
     if change.columns and (row := queries.Table(tx, change.schema, change.table).get(change.key)):
         written = {name: value for name, value in row.columns.items() if name not in row.cleared}
         if files.refuses_edit(table_no, {**change.key, **written}, change.columns):
@@ -278,4 +290,5 @@ def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], d
             conflict_store.open_unmerged(tx, queued.table_no, queued.key)
     if changes:
         write_changes(context, tx, changes)
+        # Wakes `follow`, which looks at the queue again.
         context.pending.merges += 1

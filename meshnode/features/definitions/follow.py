@@ -74,9 +74,11 @@ class DefinitionFollower:
     def _is_wanted(self, entry: TableEntry, definitions: Sequence[TableDefinition]) -> bool:
         """Return whether to follow a table's definitions: it replicates here, and no application manages its schema."""
         policy = self._context.policy
+        # `raw` is the opt-in table class. A registered table has its own class, and a new one takes the members'.
         raw = not entry.registered and any(each.raw for each in definitions)
         if entry.no in self._context.adopted or not policy.scope.contains(entry.schema, entry.name):
             return False
+        # The store is in an application's database, and on another device the application made this table itself.
         if self._shared_file and any(each.by_sql or each.file for each in definitions):
             return False  # the application's own CREATE or ALTER TABLE would fail
         return replicates(self._tx, policy, entry.schema, entry.name, raw=raw)
@@ -122,6 +124,7 @@ class DefinitionFollower:
             return
         if not are_compatible((definition_of(self._tx, entry, table), definition)):
             return
+        # Each change replaces the table's definition, so it is read again for every column.
         for column in definition.columns:
             table = self._context.destination(self._tx, entry)
             if table is not None and column.name not in table.columns and self._changes < AUTOMATIC_CHANGES:
@@ -133,6 +136,7 @@ class DefinitionFollower:
         """Rename or add a column that the table lacks. Return whether the table changed."""
         old = next((name for name in column.former_names if name in table.columns), None)
         if old is not None:
+            # In such a table each device, or origin, has its own rows, which no other device may write.
             if table.has_origin:
                 return False  # a rename would hide every origin's values from the application
             current = table.columns[old]
@@ -156,6 +160,7 @@ class DefinitionFollower:
         try:
             self._tx.execute(f"EXPLAIN SELECT CAST(1 AS {column.type})").fetchall()
         except self._context.env.sqlite.Error as error:
+            # A fault of the database, such as an I/O error, says nothing about the type.
             if not is_row_level(error):
                 raise
             return affinity(column).value

@@ -37,6 +37,12 @@ _OWN_FILE: Final = re.compile(r"(meshnode\.db|store(-\d+)?\.db)?")  # values of 
 
 
 class DefinitionService:
+    """Runs the exchange.
+
+    Its *inputs* are the versions of everything that it depends on. `_handled_inputs` has those of the last exchange,
+    and is None before the first and after a failure.
+    """
+
     def __init__(self, runtime: Runtime, config: Callable[[], Config]) -> None:
         self._runtime = runtime
         self._config = config
@@ -91,6 +97,7 @@ class DefinitionService:
 
     def _exchange(self, context: Context, tx: Tx) -> None:
         """Run one bounded step. If it leaves work, it has changed the schema, which causes another step."""
+        # A file name that the node did not choose means that the store is in an application's database.
         shared_file = _OWN_FILE.fullmatch(self._runtime.home.config.database) is None
         try:
             exchange(context, tx, create=self._config().auto_create_tables, shared_file=shared_file)
@@ -103,6 +110,7 @@ def exchange(context: Context, tx: Tx, *, create: bool, shared_file: bool) -> No
 
     `shared_file` says that the store is in an application's database, where the application creates its own tables.
     """
+    # `origins` records which tables were created automatically, and every column that each has had.
     before, sources = origins.read(tx), read_sources(context, tx)
     known = dict(before)
     column_renames.learn_published(context, tx)
@@ -131,7 +139,8 @@ def _publish_tables(context: Context, tx: Tx, sources: Sources, known: dict[int,
             continue
         origin = known.get(table.no, Origin())
         known[table.no] = replace(origin, columns=origin.columns.union(table.columns))
-        # The copy of another device's adopted table must not look like a table that was added by hand.
+        # The copy of another device's adopted table must not look like a table that was added by hand. Only adoption
+        # gives a table a token column.
         is_copy = origin.automatic and all(each.file for each in sources.get((entry.schema, entry.name), ()))
         if not (is_copy or table.has_token):
             publish(context, tx, definition_of(tx, entry, table))

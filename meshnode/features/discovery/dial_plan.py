@@ -47,7 +47,11 @@ class _Occupancy(msgspec.Struct, frozen=True):
 
 
 class DialPlan:
-    """The state of every target. Time and randomness are arguments."""
+    """The state of every target. Time and randomness are arguments.
+
+    A target has three kinds of address: `seen` in an mDNS announcement, `fixed` in the settings, and those that
+    `worked` before. A site that has no target is not an active member, and is ignored.
+    """
 
     def __init__(
         self,
@@ -146,6 +150,7 @@ class DialPlan:
 
         The attempt that created that link may not have reported yet. Its result must not delay the redial.
         """
+        # A static address whose site is not known yet (None) may be this site's too.
         if any(target.dialing and self._site_at(name) in (site, None) for name, target in self._targets.items()):
             self._redial.add(site)
         self._reset_site_backoff(site, now)
@@ -195,10 +200,15 @@ class DialPlan:
     def unlinked(
         self, site: bytes, now: float, code: CloseCode | None = None, why: str = "", *, ours: bool = False
     ) -> None:
-        """Schedule a redial after a site's last link ended: soon after a loss, later after a refusal."""
+        """Schedule a redial after a site's last link ended: soon after a loss, later after a refusal.
+
+        `code` and `why` give the reason for closing, and `ours` means that this node closed it.
+        """
         since = self._linked.pop(site, now)
         self._unresponsive.discard(site)
         for target in self._targets_of(site):
+            # Only a link that lasted resets the backoff, or a peer that accepts and then closes would be dialed in a
+            # loop.
             if now - since >= self._policy.settled_s:
                 target.failures = 0
             self._back_off(target, now, code, why, ours)
@@ -212,6 +222,7 @@ class DialPlan:
         member = self._targets.get(site)
         if member is not None:
             member.worked = tuple(dict.fromkeys((address, *member.worked)))[:ADDRESSES_PER_SITE]
+            # Forget that another site once answered at this address.
             member.elsewhere.pop(address, None)
         attempted = self._targets.get(attempt.target)
         if attempted is not None:
@@ -245,7 +256,8 @@ class DialPlan:
         target = self._targets.get(attempt.target)
         if target is not None and isinstance(attempt.target, DialAddress) and site is not None:
             self._site_of[attempt.target] = site
-            # A peer list shared by all devices includes this node. A twin closes with a different code.
+            # A peer list shared by all devices includes this node. Another process with our site key closes with a
+            # different code.
             target.is_own_address = site == self._own_site and code is CloseCode.DUPLICATE
         if target is not None and target.finish_attempt(attempt):
             self._back_off(target, now, code, why, ours)
@@ -314,7 +326,7 @@ class DialPlan:
     def _occupancy(self) -> _Occupancy:
         """Summarize links and attempts once for all targets, since up to 256 are checked on every change."""
         sites = set(self._linked)
-        static, of_members = set[DialAddress](), set[DialAddress]()
+        static_addresses, member_addresses = set[DialAddress](), set[DialAddress]()
         unannounced = 0
         for name, target in self._targets.items():
             if target.active_attempts and not self._likely_online(name, target):
@@ -323,11 +335,18 @@ class DialPlan:
                 site = self._site_at(name)
                 if site is not None:
                     sites.add(site)
-                (static if target.fixed else of_members).update(target.addresses())
+                (static_addresses if target.fixed else member_addresses).update(target.addresses())
         scarce = self._max_links < sum(isinstance(name, bytes) for name in self._targets)
         nearest = ring_neighbours(self._own_site, sites)
-        full = unannounced >= self._policy.unannounced_at_once
-        return _Occupancy(frozenset(sites), nearest, frozenset(static), frozenset(of_members), scarce, full)
+        at_unannounced_limit = unannounced >= self._policy.unannounced_at_once
+        return _Occupancy(
+            frozenset(sites),
+            nearest,
+            frozenset(static_addresses),
+            frozenset(member_addresses),
+            scarce,
+            at_unannounced_limit,
+        )
 
     def _in_order(self, now: float, occupancy: _Occupancy) -> list[bytes | DialAddress]:
         """Return the due targets, longest waiting first, or nearest on the ring first if links are scarce."""
@@ -335,6 +354,7 @@ class DialPlan:
         if not occupancy.links_are_scarce:
             return sorted(due, key=lambda name: self._targets[name].due)
         steps = distances(self._own_site, (name for name in self._targets if isinstance(name, bytes)))
+        # A static address with an unknown site may be the nearest, so it comes first.
         return sorted(due, key=lambda name: steps.get(self._site_at(name) or b"", 0))
 
     def _may_begin(self, name: bytes | DialAddress, target: DialTarget, occupancy: _Occupancy) -> bool:
@@ -400,6 +420,7 @@ class DialPlan:
         )
 
     def _state(self, name: bytes | DialAddress, target: DialTarget, now: float, occupancy: _Occupancy) -> DialState:
+        """Return whether a target is connected or being dialed, or else the first reason why it is not."""
         site = self._site_at(name)
         if site in self._linked:
             return DialState.LINKED
@@ -409,8 +430,10 @@ class DialPlan:
             return DialState.OWN
         if not target.addresses():
             return DialState.NO_ADDRESS
+        # Its address belongs to both a member and a static peer, and the other one is being dialed.
         if occupancy.would_dial_twice(target):
             return DialState.DOUBLED
+        # The only remaining obstacle is `max_links`.
         if not self._is_dialable(name, target, occupancy):
             return DialState.NO_PLACE
         if target.due <= now:

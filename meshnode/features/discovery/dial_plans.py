@@ -89,7 +89,10 @@ class DialPlans:
         return self.quic.owners | self._iroh.owners
 
     def set_stored_addresses(self, site: bytes, texts: Iterable[str]) -> None:
-        """Set a site's stored addresses, newest first. An iroh address among them is from an invite."""
+        """Set a site's stored addresses, newest first.
+
+        An iroh address among them is from an invite, so it is used only if no other is known for the site.
+        """
         addresses = []
         for text in texts:
             if not text.startswith(IROH_PREFIX):

@@ -58,9 +58,11 @@ class Dialer:
                 await ChangeNotifier.wait(self._changed, None if due is None else max(0.0, due - self._now()))
 
     async def _run_attempt(self, attempt: Attempt) -> None:
+        """Run one attempt, and report its result to the plan and the callbacks."""
         try:
             address, site = await self._race(attempt)
         except MeshError as error:
+            # Only a TransportError says which site answered, who closed and why. An empty one supplies the defaults.
             refused = error if isinstance(error, TransportError) else TransportError("")
             self._plan.failed(attempt, self._now(), refused.code, refused.site, str(error), ours=refused.ours)
             self._on_failed(attempt, str(error))
@@ -77,16 +79,16 @@ class Dialer:
         """
         waiting = list(attempt.addresses)
         running: dict[asyncio.Task[bytes], DialAddress] = {}
-        proven: set[DialAddress] = set()
+        authenticated: set[DialAddress] = set()
         errors: list[TransportError] = []
         try:
             while waiting or running:
-                if waiting and proven.isdisjoint(running.values()):
+                if waiting and authenticated.isdisjoint(running.values()):
                     address = waiting.pop(0)
-                    dial = self._dial(address, attempt.expect_site, partial(proven.add, address))
+                    dial = self._dial(address, attempt.expect_site, partial(authenticated.add, address))
                     running[asyncio.ensure_future(dial)] = address
                 # No timeout is needed once all have started: each dial has a handshake timeout.
-                limit = self._stagger_s if waiting and proven.isdisjoint(running.values()) else None
+                limit = self._stagger_s if waiting and authenticated.isdisjoint(running.values()) else None
                 done, _ = await asyncio.wait(running, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     address = running.pop(task)
@@ -107,6 +109,7 @@ class Dialer:
 
 
 def _as_transport_error(address: DialAddress, error: BaseException) -> TransportError:
+    """Convert a failed dial's exception to a TransportError that names the address. Log it if it is a bug."""
     if isinstance(error, TransportError):  # the endpoint may already have added the address
         where = "" if str(error).startswith(f"{address.label}: ") else f"{address.label}: "
         return TransportError(f"{where}{error}", error.code, error.site, ours=error.ours)

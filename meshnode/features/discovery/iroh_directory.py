@@ -92,7 +92,7 @@ class IrohDirectory:
             self._verify_untrusted(peer)
 
     def receive_untrusted(self, session: DirectorySession, frame: IrohRecords) -> None:
-        """Queue a peer's records for the next round."""
+        """Queue a peer's records for verification. Only the latest two frames' worth are kept, to bound memory."""
         peer = self._peers.get(session)
         if peer is not None:
             peer.unverified = [*peer.unverified, *frame.records][-2 * IROH_RECORDS :]
@@ -169,10 +169,12 @@ class IrohDirectory:
         return open_iroh_record_untrusted(data, self._mesh_id, self._key_of)
 
     def _key_of(self, site: bytes) -> bytes | None:
+        """Return a member's public key, or None if it is unknown or retired."""
         membership = self._storage.engine.context.membership
         return membership.key_of(site) if membership.retired(site) is None else None
 
     def _accept(self, record: IrohRecord) -> None:
+        """Keep a verified record if it is its site's newest, and queue it to be saved."""
         known = self._records.get(record.site)
         if known is None or record.issued > known.issued:
             self._records[record.site] = record

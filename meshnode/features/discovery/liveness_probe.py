@@ -16,7 +16,11 @@ from meshnode.util.tasks import cancel_and_wait
 
 
 def announces_new_path(link_boot: bytes | None, link_address: str, boot: bytes, addresses: Collection[Address]) -> bool:
-    """Return whether an announcement suggests that a connected peer has restarted (new boot id) or moved."""
+    """Return whether an announcement suggests that a connected peer has restarted (new boot id) or moved.
+
+    `link_boot` and `link_address` describe the connection, and the other arguments the announcement. `link_boot` is
+    None if the peer has not sent one.
+    """
     return link_boot not in (None, boot) or any(address.text() != link_address for address in addresses)
 
 
@@ -56,6 +60,7 @@ class LivenessProber:
                     self._on_answer(site)
                 await asyncio.sleep(max(0.0, begun + LINK_PROBE_S - loop.time()))  # limits the rate of probes
                 return
+            # Report silence once, and not if a new link has replaced this one during the ping.
             if self._link_to(site) is link and not silent:
                 silent = True
                 self._on_silent(site)

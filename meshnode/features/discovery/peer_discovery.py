@@ -45,7 +45,10 @@ OnNotice = Callable[[str, bytes | None, str], None]
 
 
 class PeerDiscovery:
-    """Connects mDNS, the dialer and liveness probes to the dial plans. An announcement never grants access."""
+    """Connects mDNS, the dialer and liveness probes to the dial plans. An announcement never grants access.
+
+    `_discovery` is the mDNS browser and announcer, and `_service` is our announcement. Both are None while mDNS is off.
+    """
 
     def __init__(
         self,
@@ -95,6 +98,7 @@ class PeerDiscovery:
     async def stop(self) -> None:
         """Stop dialing and withdraw the announcement."""
         await cancel_and_wait(*self._tasks)
+        # Without tasks, discovery was never started.
         if self._tasks:
             await self._prober.stop()
         if self._discovery is not None:
@@ -154,6 +158,7 @@ class PeerDiscovery:
         """Set the members that may be dialed."""
         self.plans.set_members(sites)
         if self._discovery is not None:
+            # An announcement that could not be verified may be a new member's.
             self._discovery.recheck()
 
     def linked(self, site: bytes, route: Route) -> None:
@@ -172,12 +177,13 @@ class PeerDiscovery:
         """Record that a site's last link ended. `ours` is True if this node closed it."""
         self.plans.unlinked(site, code, why, ours=ours)
         if self._discovery is not None:
+            # The peer may have moved, so ask for its current address.
             self._discovery.refresh()
 
     # --- discovery
 
     def _discover(self) -> None:
-        """Start mDNS if it is enabled."""
+        """Start mDNS if it is enabled, and there is a QUIC port to announce."""
         if self._config.mdns_enabled and self._transports.quic is not None:
             self._discovery = self._build_discovery(self._transports.port)
             self._discovery.start()
@@ -229,6 +235,7 @@ class PeerDiscovery:
             notified.set()
 
         monitor = NetlinkMonitor(on_change)
+        # The list of interfaces may be cached only while the kernel reports changes.
         self._interfaces.trusted = monitor.listening
         try:
             before = self._snapshot(())

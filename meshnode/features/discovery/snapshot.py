@@ -69,7 +69,10 @@ def snapshot_discovery(discovery: Discovery, isolation_reason: str = "") -> Disc
 
 
 async def browse_once(config: Config, seconds: float, mesh: MeshKeys = NO_MESH_KEYS) -> DiscoverySnapshot:
-    """Browse for `seconds` without announcing. Sends nothing if mDNS or the mesh is disabled."""
+    """Browse for `seconds` without announcing. Sends nothing if mDNS or the mesh is disabled.
+
+    `mesh` has the keys that verify members' announcements. A home without a node has none.
+    """
     if not (config.enabled and config.mdns_enabled):
         return DiscoverySnapshot(
             OFF, select_interfaces(config), isolation_reason=MDNS_OFF if config.enabled else DISABLED

@@ -30,12 +30,14 @@ async def probe_adopted(context: DiagnosticContext) -> AdoptedFacts:
 
 
 def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
+    """Read the state of the adopted files. Raises CheckSkippedError if the store is missing or in another format."""
     if not context.home.database_path.exists():
         raise CheckSkippedError("the database is missing (see the `database` check)")
     with closing(context.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
             raise CheckSkippedError("the database has a different format version (see the `database` check)")
         files = status.file_views(tx, context.home.path)
+        # A running node catches up by itself, so pending work is a problem only while it is stopped.
         problems = (status.lasting_problems if context.running else status.unfinished_work)(tx, context.home.path)
         gaps = status.schema_gaps(tx, context.home.path)
         return AdoptedFacts(sum(len(file.tables) for file in files), problems, context.running, gaps)

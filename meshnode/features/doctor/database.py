@@ -77,6 +77,7 @@ def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) ->
     except LockedError:
         return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
     except MeshError as error:
+        # Any file without SQLite's header looks encrypted.
         prefix = "the file is encrypted or is not a SQLite database: " if encrypted else ""
         return DatabaseFacts(
             str(path),
@@ -123,6 +124,7 @@ def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
 
 
 def _advice_for_error(facts: DatabaseFacts) -> str:
+    """Advise on a database that cannot be opened. Suggest a repair only if space and permissions are not the cause."""
     if facts.disk_full:
         return "free some disk space (see the `disk` check); the database needs no repair"
     if facts.write_denied and not facts.unreadable:
@@ -139,6 +141,10 @@ _REPAIR = "`meshnode check --repair` rebuilds it and keeps the damaged file; `me
 
 
 def _content_problems(facts: DatabaseFacts) -> Iterator[FindingView]:
+    """Yield the findings about a database that could be opened.
+
+    `facts.problems` is the damage that `quick_check` found. It makes reports of lost events or a timeout redundant.
+    """
     check = "database"
     if facts.problems:
         yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", _REPAIR)

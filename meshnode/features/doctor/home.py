@@ -87,6 +87,7 @@ def _database_files(home: Home) -> tuple[Path, ...]:
 
 
 def _unfinished_setup(home: Home) -> str:
+    """Return which setup of the home was interrupted, according to its marker file, or "" if none was."""
     try:
         step = home.unfinished_path.read_bytes()
     except OSError:
@@ -117,17 +118,18 @@ def evaluate_home(facts: HomeFacts) -> list[FindingView]:
         return [failed("home", f"there is no node in {facts.path}", todo)]
     if not facts.is_folder:
         return [failed("home", f"{facts.path} is not a folder", "choose another --home, or move that file away")]
-    found = list(_permission_problems(facts))
+    findings = list(_permission_problems(facts))
+    # The home's location is unsafe for a database.
     if facts.risk:
-        found.append(warned("home", facts.risk, location.ADVICE))
+        findings.append(warned("home", facts.risk, location.ADVICE))
     if facts.unfinished_setup:
-        found.append(
+        findings.append(
             failed("home", f"the setup of {facts.path} was not finished", _RESUME_ADVICE[facts.unfinished_setup])
         )
     elif not facts.founded:
         todo = "create one with `meshnode init` or `meshnode join INVITE`, or run `meshnode restore FILE`"
-        found.append(failed("home", f"there is no node in {facts.path}", todo))
-    return or_passed("home", found, f"{facts.path}, accessible only to its owner" if facts.has_modes else facts.path)
+        findings.append(failed("home", f"there is no node in {facts.path}", todo))
+    return or_passed("home", findings, f"{facts.path}, accessible only to its owner" if facts.has_modes else facts.path)
 
 
 _RESUME_ADVICE = {
@@ -138,6 +140,7 @@ _RESUME_ADVICE = {
 
 
 def _permission_problems(facts: HomeFacts) -> Iterator[FindingView]:
+    """Report wrong owners, and access by other users. Windows has no such modes, so nothing is checked there."""
     folder = facts.folder
     if folder is None or not facts.has_modes:
         return

@@ -35,6 +35,7 @@ async def probe_iroh(context: DiagnosticContext) -> IrohFacts:
     except ConfigError as error:
         return IrohFacts(enabled=True, token_error=str(error))
     relay = (await context.status()).iroh_relay if context.running else None
+    # `relay` is None unless iroh is running, which would prove that its package is installed.
     missing = await asyncio.to_thread(missing_extra, config) if relay is None else ""
     return IrohFacts(
         enabled=True, missing=missing, relays=tuple(config.iroh_relays), discovery=config.iroh_discovery, relay=relay

@@ -39,10 +39,14 @@ class _Stored:
 
 
 def _stored_identity(context: DiagnosticContext) -> _Stored:
+    """Read the site, the incarnation, and whether a peer has seen two copies of this device running.
+
+    The result is empty if the database cannot be opened, which the `database` check reports.
+    """
     try:
         file = context.database()
-        standalone = not context.running and file.is_immutable
-        with closing(file.reader(immutable=standalone)) as reader, reader.snapshot() as tx:
+        immutable = not context.running and file.is_immutable
+        with closing(file.reader(immutable=immutable)) as reader, reader.snapshot() as tx:
             site, incarnation = meta.read_bytes(tx, meta.SITE), meta.read_bytes(tx, meta.INCARNATION)
             return _Stored(site_text(site), incarnation.hex(), meta.read(tx, DUPLICATE_IDENTITY) is not None)
     except MeshError:
@@ -92,6 +96,7 @@ def evaluate_key(facts: KeyFacts) -> list[FindingView]:
         return [warned("key", f"{facts.path} was not checked because it needs a passphrase", todo)]
     if facts.error:
         return [failed("key", facts.error, SEE_HOME if facts.wrong_permissions else FROM_BACKUP)]
+    # `stored_site` is empty if the database cannot be opened.
     if facts.stored_site and facts.stored_site != facts.site:
         found = f"{facts.path} belongs to site {facts.site[:8]}, but the database to site {facts.stored_site[:8]}"
         return [failed("key", found, "restore a matching key and database with `meshnode restore FILE`")]
@@ -169,6 +174,7 @@ def evaluate_identity(facts: IdentityFacts) -> list[FindingView]:
 def _identity_problems(facts: IdentityFacts) -> Iterator[FindingView]:
     if facts.moved:
         yield failed("identity", "this device was moved; this copy cannot write or sync", facts.moved)
+    # `home_error` says why the incarnation file is unusable. `stored` is the database's incarnation, if it opens.
     if facts.home_error:
         todo = (
             SEE_HOME if facts.unreadable else f"restore a backup (`meshnode restore FILE`); or {IDENTITY_CHOICE_HINT}"

@@ -115,6 +115,7 @@ class LinkFacts:
 async def probe_links(context: DiagnosticContext) -> LinkFacts:
     """Read each peer's connection and dial state."""
     status = await context.status()
+    # The node runs inside an application, without a control socket.
     if not status.reachable:
         return LinkFacts(running=True, reachable=False)
     if not status.enabled:
@@ -122,9 +123,10 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
     if not context.running:
         others = [Reachability(peer.name, linked=False, why="") for peer in status.peers if not peer.retired]
         return LinkFacts(running=False, members=tuple(others))
-    found = await context.discovery()
+    discovery = await context.discovery()
     transports = {peer.short: transport_text(peer.transport) for peer in status.peers}
-    relays = {peer.short: peer.via for peer in status.peers if peer.state == UP_TO_DATE}
+    up_to_date_via = {peer.short: peer.via for peer in status.peers if peer.state == UP_TO_DATE}
+    # A peer needs no connection if its changes are all in the sync folder, or it has received them.
     by_folder = {
         peer.short: peer.detail or "received everything"
         for peer in status.peers
@@ -138,14 +140,14 @@ async def probe_links(context: DiagnosticContext) -> LinkFacts:
                 f"{m.name} ({m.short})",
                 m.linked,
                 m.dial.why,
-                relays.get(m.short, ""),
+                up_to_date_via.get(m.short, ""),
                 transports.get(m.short, ""),
                 by_folder.get(m.short, ""),
             )
-            for m in found.members
+            for m in discovery.members
             if not m.retired
         ),
-        peers=tuple(Reachability(peer.address, peer.dial.state == "linked", peer.dial.why) for peer in found.peers),
+        peers=tuple(Reachability(peer.address, peer.dial.state == "linked", peer.dial.why) for peer in discovery.peers),
         retired=status.retired,
         folder_problem=status.folder_problem,
     )
@@ -165,6 +167,7 @@ def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     if facts.retired:
         todo = "members refuse connections from a retired device; see the `membership` check"
     connected = any(each.linked for each in facts.members)
+    # A member that is up to date `via` another needs no connection of its own, as long as this node has any.
     relayed = [each for each in facts.members if each.via and connected]
     findings = [
         warned("links", f"not connected to {each.who}: {each.why}", todo)
@@ -174,8 +177,8 @@ def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     if facts.folder_problem:
         found = f"cannot use the sync folder {facts.folder_problem}"
         findings.append(warned("links", found, "check that it is mounted, writable and not full; sync then resumes"))
-    if away := [f"{each.who}: {each.by_folder}" for each in facts.members if each.by_folder]:
-        return [*findings, *passed("links", f"not connected, using the sync folder: {format_list(away)}")]
+    if using_folder := [f"{each.who}: {each.by_folder}" for each in facts.members if each.by_folder]:
+        return [*findings, *passed("links", f"not connected, using the sync folder: {format_list(using_folder)}")]
     if relayed and not findings:
         names = [f"{each.who} through {each.via}" for each in relayed]
         return passed("links", f"every member is connected or up to date through another: {format_list(names)}")
@@ -227,6 +230,7 @@ def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
 
 
 def _authorities(facts: MembershipFacts) -> Iterator[FindingView]:
+    """Warn if the mesh has no authority, or this device is the only one. Only authorities have a `seniority`."""
     if facts.members and not any(member.seniority is not None for member in facts.members):
         todo = "appoint an authority with `meshnode role SITE authority --recovery FILE`"
         yield warned("membership", "no device can add or retire members", todo)

@@ -56,6 +56,10 @@ async def _selection(context: DiagnosticContext) -> Selection:
 
 
 def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
+    """Describe every interface: why it is unused, or else why multicast fails on it, if it does.
+
+    An unused one without a recorded reason is loopback, which serves only as a fallback.
+    """
     used, skipped = {each.name for each in selected.used}, dict(selected.skipped)
     return tuple(
         InterfaceFacts(
@@ -72,6 +76,7 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
 
 def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     """List used and unused interfaces, and warn about problems with the used ones."""
+    # `reason` says why an interface is not used.
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
     findings: list[FindingView] = []
@@ -92,6 +97,7 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
 
 
 def _describe(interface: InterfaceFacts) -> str:
+    """Describe an interface in one line. `reason` says why it is unused, and `refused` why multicast fails on it."""
     use = f"not used ({interface.reason})" if interface.reason else "used (loopback)" if interface.loopback else "used"
     multicast = "" if interface.reason or interface.refused else ", multicast works"
     return f"{interface.name}: {use}{multicast}{'' if interface.mtu is None else f', MTU {interface.mtu}'}"

@@ -49,6 +49,7 @@ def evaluate_node(facts: NodeFacts) -> list[FindingView]:
     """Check that a node is running and responding."""
     if facts.running:
         return passed("node", f"running as process {facts.pid}, {facts.software}")
+    # A node seems to run but does not respond, and this text says why.
     if facts.unanswered:
         todo = "the other checks read its files directly; if this persists, stop the process and run `meshnode up`"
         return [failed("node", facts.unanswered, todo)]
@@ -79,14 +80,15 @@ async def probe_port(context: DiagnosticContext) -> PortFacts:
     port, listen = context.config.port or context.home.port, context.config.listen
     if context.running:
         status = await context.status()
-        foreign = await asyncio.to_thread(_tcp_ports_taken, context.config, status.pid)
-        return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=foreign)
+        taken_tcp_ports = await asyncio.to_thread(_tcp_ports_taken, context.config, status.pid)
+        return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=taken_tcp_ports)
     if not context.settings_readable:
         raise CheckSkippedError("the settings cannot be read (see the `config` check)")
-    found = await asyncio.to_thread(_try_udp_port, context, port, listen)
+    udp_facts = await asyncio.to_thread(_try_udp_port, context, port, listen)
+    # An application may run the node without a control socket. Its own TCP ports must not count as taken.
     holder = live_holder(context.home.lock_path)
-    foreign = await asyncio.to_thread(_tcp_ports_taken, context.config, None if holder is None else holder.pid)
-    return replace(found, foreign=foreign)
+    taken_tcp_ports = await asyncio.to_thread(_tcp_ports_taken, context.config, None if holder is None else holder.pid)
+    return replace(udp_facts, foreign=taken_tcp_ports)
 
 
 def _tcp_ports_taken(config: Config, node_pid: int | None) -> tuple[tuple[str, int, str], ...]:
@@ -127,12 +129,16 @@ def _try_udp_port(context: DiagnosticContext, port: int, listen: str) -> PortFac
         if error.errno != errno.EADDRINUSE:
             return PortFacts(port, listen, error=os.strerror(error.errno) if error.errno else str(error))
     holder, pid = live_holder(context.home.lock_path), process_at(port)
-    mine = holder is not None and pid in (None, holder.pid)
-    return PortFacts(port, listen, taken=True, taken_by=_process_label(pid), by_holder=mine)
+    # If the port's process cannot be identified, assume that it is the one that holds the home's lock.
+    by_holder = holder is not None and pid in (None, holder.pid)
+    return PortFacts(port, listen, taken=True, taken_by=_process_label(pid), by_holder=by_holder)
 
 
 def process_at(port: int, kind: tuple[str, str] = UDP) -> int | None:
-    """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user."""
+    """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user.
+
+    `kind` is UDP or TCP: the name of the table in /proc/net, and the state that a listening socket has there.
+    """
     (name, state), proc = kind, Path("/proc")
     tables = (proc / "net" / name, proc / "net" / f"{name}6")
     sockets = {f"socket:[{inode}]" for table in tables for inode in _inodes(table, port, state)}

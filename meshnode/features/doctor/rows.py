@@ -54,7 +54,11 @@ async def probe_tables(context: DiagnosticContext) -> TableFacts:
 
 
 def evaluate_schema(facts: TableFacts) -> list[FindingView]:
-    """Check that every table can be replicated with all of its columns, and that the members define it alike."""
+    """Check that every table can be replicated with all of its columns, and that the members define it alike.
+
+    `drift` has notices of columns that peers write and this device lacks, and `unresolved` those of events whose key
+    does not fit. `versions` describes differences between the devices' versions of an adopted file's application.
+    """
     findings = [
         failed("schema", f"table {each.table} cannot sync: {each.unusable}", "change the table as described")
         for each in facts.tables
@@ -87,7 +91,11 @@ def _unresolved(each: NoticeView) -> FindingView:
 
 
 def evaluate_held(facts: TableFacts) -> list[FindingView]:
-    """Report events that are held, rejected or missing."""
+    """Report events that are held, rejected or missing.
+
+    An event is *held* while its table is missing or unusable. `waiting` counts those by table, so they are skipped in
+    `lagging`, which lists every author and table with unapplied events.
+    """
     unusable = {each.table for each in facts.tables if each.unusable}
     findings = [_held_finding(table, events, table in unusable) for table, events in facts.waiting.items()]
     rejected = [each for each in facts.lagging if each.reason == REJECTED]
@@ -103,6 +111,7 @@ def evaluate_held(facts: TableFacts) -> list[FindingView]:
 def _rejected_finding(group: LaggingView, now_ms: int) -> FindingView:
     """Explain rejected events: they are dated too far in the future, or else they exceed a limit."""
     found = f"events from {group.name or group.site[:8]} for table {group.table} were rejected and will be resent"
+    # `known` is the HLC of the author's newest known event. Events are accepted up to `SKEW_MS` before their date.
     accepted_from_ms = group.known[0] - SKEW_MS
     if accepted_from_ms > now_ms:
         todo = (

@@ -42,6 +42,7 @@ class VersionFacts:
 
 async def probe_versions(context: DiagnosticContext) -> VersionFacts:
     """Read the software versions of this process."""
+    # An encrypted database uses SQLCipher's copy of SQLite.
     sqlite = sqlite3 if context.file is None else context.file.sqlite
     major, minor, patch = platform.python_version_tuple()
     return VersionFacts(
@@ -49,6 +50,7 @@ async def probe_versions(context: DiagnosticContext) -> VersionFacts:
         sqlite.sqlite_version_info,
         __version__,
         await asyncio.to_thread(lambda: tuple((name, _version(name)) for name in PACKAGES)),
+        # Whether an application may write to one of the node's databases, which exposes it to the WAL-reset bug.
         bool(context.config.database) or await asyncio.to_thread(_has_other_writer, context),
     )
 
@@ -100,13 +102,14 @@ def _versions(facts: VersionFacts) -> Iterator[FindingView]:
 
 
 def evaluate_program(node: str, program: str) -> list[FindingView]:
-    """Warn if the client and the running node have different versions."""
+    """Warn if the running node's version differs from this program's. `node` is empty if it is unknown."""
     if node in ("", program):
         return []
     return [warned("versions", f"the node runs {node}, but this program is {program}", "restart the node")]
 
 
 def _has_wal_reset_fix(version: tuple[int, int, int]) -> bool:
+    """Return whether a SQLite version has the fix, which was also backported to some earlier release series."""
     in_series = any(version[:2] == fixed[:2] and version >= fixed for fixed in WAL_RESET_FIXED)
     return in_series or version >= WAL_RESET_FIXED_FROM
 

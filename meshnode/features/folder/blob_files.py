@@ -1,4 +1,7 @@
-"""Blobs in the folder. Each has its own file, so that replacing a bundle does not upload them again."""
+"""Blobs in the folder. Each has its own file, so that replacing a bundle does not upload them again.
+
+A file holds length-prefixed *parts*: the list of the chunks' digests, and then each chunk.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +51,7 @@ async def read_blob(storage: Storage, channel: Channel, blob: Blob, peer: bytes)
         await storage.transact(partial(parts.record_failure, peer, blob, error), peer)
         return False
     await storage.transact(partial(_record_holder, peer=peer, blob=blob))
+    # Apply the events that were waiting for this content.
     while storage.engine.context.pending.waiting_rows:
         await storage.transact(content_retry.step)
     return True

@@ -1,4 +1,9 @@
-"""Reading one peer's files, and keeping the files for it current (profile §8.13)."""
+"""Reading one peer's files, and keeping the files for it current (profile §8.13).
+
+Bundles are numbered. In a `FolderState`, `written` is our latest, `read` is the peer's latest that we have imported,
+and `read_by_peer` is our latest that it has. A *reply* is a bundle that acknowledges another. `due` is what the peer
+has yet to get, and its `summary` is a digest of the requests, blobs and settings in that.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,10 @@ _NO_REQUEST: Final = bytes(REQUEST_ID_BYTES)
 
 
 class PeerExchange:
-    """Both channels with one peer. Call `scan` before `receive` and `send`."""
+    """Both channels with one peer. Call `scan` before `receive` and `send`.
+
+    Files in `_failed` could not be imported or written, and are skipped until `retry`.
+    """
 
     def __init__(
         self, runtime: Runtime, bundles: BundleService, settings: NetworkSettings, folder: Path, peer: Member
@@ -90,6 +98,7 @@ class PeerExchange:
         due = await self._runtime.storage.read(lambda tx: read_outstanding(tx, site, self._own_name, wall_ms()))
         await in_thread(partial(self._remove_obsolete, state, due))
         self.is_deferred = False
+        # A connected peer needs no files, unless this node is stopping before the peer has everything.
         if site in self._runtime.peers.linked and not (stopping and (due.needs_reply or due.blobs)):
             return
         is_intact = await in_thread(partial(self.outbox.is_intact, bundle_name(state.written)))
@@ -97,6 +106,7 @@ class PeerExchange:
             await self._save(epoch=b"")  # the status must not claim that the changes are in the folder
         absent = await self._check_blobs(due.blobs)
         if not is_intact or _is_outdated(state, due):
+            # Each bundle replaces the last one whole, so rewrites are limited in proportion to its size.
             self.is_deferred = not stopping and asyncio.get_running_loop().time() < self._next_write
             if not self.is_deferred:
                 await self._write_bundle(state, due)
@@ -110,6 +120,7 @@ class PeerExchange:
         return name not in self._failed and await in_thread(partial(self.inbox.is_intact, name))
 
     async def _read_bundle(self, number: int) -> None:
+        """Import one of the peer's bundles, and record it as read unless some of its content was rejected."""
         name = bundle_name(number)
         with closing(await in_thread(partial(self.inbox.open, name, _PREFIX.size))) as file:
             wants_reply, read_by_peer = _PREFIX.unpack(file.prefix)
@@ -117,6 +128,7 @@ class PeerExchange:
         if not result.settled:  # a reply would only bring the rejected events again
             self._failed.add(name)
             return
+        # Allow an immediate reply.
         self._next_write = 0.0
         await self._save(
             read=number,
@@ -126,10 +138,12 @@ class PeerExchange:
         )
 
     async def _write_bundle(self, state: FolderState, due: Outstanding) -> None:
+        """Write a new bundle for the peer, and remove the previous one. Blobs go in their own files."""
         number = max(state.written + 1, state.read_by_peer + 1, wall_ms())  # the clock survives a restore
         # Blobs can stay unconfirmed on both sides, so a mere reply does not ask about them again.
         is_mere_reply = state.owes_reply and state.summary == due.summary
         with closing(await in_thread(partial(self.outbox.create, bundle_name(number)))) as file:
+            # The prefix says whether we want a reply, and which of the peer's bundles we have read.
             file.write(_PREFIX.pack(due.needs_reply or (bool(due.blobs) and not is_mere_reply), state.read))
             plan = await self._bundles.plan(self._peer)
             # A bundle without a numbered frame cannot be acknowledged, and the next would start at the beginning.
@@ -143,7 +157,10 @@ class PeerExchange:
         self._next_write = asyncio.get_running_loop().time() + min(file.size / REWRITE_BYTES_PER_S, MAX_PAUSE_S)
 
     def _remove_obsolete(self, state: FolderState, due: Outstanding) -> None:
-        """Remove what the peer has. After a restore, unread files may hold writes that this device has lost."""
+        """Remove the bundles that the peer has read, except the latest, and the blobs that it no longer needs.
+
+        After a restore, other unread bundles may hold writes that this device has lost. They stay, and so do all blobs.
+        """
         others = [number for number in self.outbox.bundle_numbers() if number != state.written]
         self.outbox.remove(*(bundle_name(number) for number in others if number <= state.read_by_peer))
         if all(number <= state.read_by_peer for number in others):
@@ -174,5 +191,6 @@ def _is_outdated(state: FolderState, due: Outstanding) -> bool:
         state.owes_reply
         or not due.is_written
         or (state.summary, state.awaits_reply) != (due.summary, due.needs_reply)
+        # The peer has read a later bundle than we remember, as after a restore, and would ignore this one.
         or state.read_by_peer > state.written
     )

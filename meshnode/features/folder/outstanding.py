@@ -29,7 +29,9 @@ class Outstanding:
 
 
 def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstanding:
+    """Return what a peer has yet to get. Apart from events and records, any such change alters `summary`."""
     site_no, scope = SiteNumbers().find(tx, peer), peers.scope_of(tx, peer)
+    # A peer that has no site number yet gets -1, which matches nothing.
     stream = Stream(peer, site_no or -1, BUNDLE_PATH)
     requests, answers = sorted(inbound.requests(tx, stream)), sorted(resend_queue.answers(tx, stream))
     blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope, FEATURES), now_ms)]

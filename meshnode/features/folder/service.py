@@ -52,7 +52,10 @@ class FolderSync:
         await self.sync(stopping=True)
 
     async def sync(self, *, stopping: bool = False) -> None:
-        """Read and write the files that are due. A problem is logged when it begins, and shown until it ends."""
+        """Read and write the files that are due. A problem is logged when it begins, and shown until it ends.
+
+        `stopping` marks the last run before the node stops, which postpones nothing.
+        """
         if self._mesh.network is None:
             return
         async with self._lock:
@@ -70,14 +73,16 @@ class FolderSync:
             self._mesh.folder_problem = problem
 
     async def _follow(self) -> None:
-        pause = waited = 1
+        """Poll the folder until cancelled, backing off after errors."""
+        pause_polls = polls_since_retry = 1
         while True:
             await self.sync()
-            pause = min(2 * pause, RETRY_POLLS) if self._errors else 1
-            await asyncio.sleep(pause * POLL_S)
-            waited += pause
-            if waited >= RETRY_POLLS:
-                waited, self._stored = 0, None
+            pause_polls = min(2 * pause_polls, RETRY_POLLS) if self._errors else 1
+            await asyncio.sleep(pause_polls * POLL_S)
+            polls_since_retry += pause_polls
+            # Now and then, retry the files that failed. Clearing `_stored` forces a full run although nothing changed.
+            if polls_since_retry >= RETRY_POLLS:
+                polls_since_retry, self._stored = 0, None
                 for exchange in self._exchanges.values():
                     exchange.retry()
 
@@ -88,6 +93,7 @@ class FolderSync:
             if member.site != settings.key.site and member.site not in self._exchanges:
                 with suppress(CryptoError):  # no device can have an invalid key
                     self._exchanges[member.site] = PeerExchange(runtime, self._bundles, settings, self._folder, member)
+        # `_stored` is set if the store has changed since the last scan. A peer that has disconnected may need files.
         has_news = self._stored is None or self._stored.is_set() or self._linked != runtime.peers.linked
         self._stored, self._linked = runtime.storage.changed.listen(), runtime.peers.linked
         is_unfinished = bool(self._mesh.folder_problem) or any(each.is_deferred for each in self._exchanges.values())
@@ -99,6 +105,7 @@ class FolderSync:
         return any(changed)
 
     async def _receive(self) -> None:
+        """Import the active peers' files. The status shows their bundles as unread in the meantime."""
         await self._update_unread()
         for site, exchange in self._exchanges.items():
             if self._is_active(site):
@@ -107,6 +114,7 @@ class FolderSync:
         await self._update_unread()
 
     async def _update_unread(self) -> None:
+        """Publish which peers have unread bundles, and whether any bundle builds on events that are missing here."""
         active = {site: each for site, each in self._exchanges.items() if self._is_active(site)}
         inbox = FolderInbox(
             unread=frozenset([site_text(site) for site, each in active.items() if await each.has_unread()]),
@@ -117,6 +125,7 @@ class FolderSync:
             self._runtime.storage.changed.notify()
 
     async def _send(self, *, stopping: bool) -> None:
+        """Write each active peer's files, or this device's retirement if it has left. Remove those of retired peers."""
         incarnation = self._runtime.incarnation()
         if not await self._runtime.storage.read(lambda tx: may_publish(tx, incarnation)):
             return  # the files may belong to another copy of this device

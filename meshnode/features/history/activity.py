@@ -76,6 +76,7 @@ class _Describer:
         columns = [name for name in history.table.columns if not is_internal(name)]
         written = [name for name in columns if before.state.columns.get(name) != after.state.columns.get(name)]
         changed = [name for name in written if not same_value(before.values.get(name), after.values.get(name))]
+        # An incomplete row is what an offline edit brings back of a deleted one, so that write counts as an update.
         if not after.state.exists:
             action = "delete"
         elif not before.state.exists and not history.whole_rows.is_incomplete(key, after.state):

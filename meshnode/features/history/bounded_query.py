@@ -46,6 +46,7 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
     if command is None:  # a frozen program cannot start another Python
         return await _run_here(files, sql, params, limits)
     if all(hasattr(file.sqlite.Connection, "setlimit") for file in files):  # SQLCipher's module has none
+        # printf and format return NULL past the limit instead of failing, so they are denied and run in the child.
         small = limits._replace(value_bytes=_SMALL_VALUE_BYTES, denied_functions=_TRUNCATING)
         try:
             return await _run_here(files, sql, params, small)

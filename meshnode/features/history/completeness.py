@@ -80,6 +80,7 @@ class Completeness:
         """Return why the author's earlier events, up to the time `at_ms`, may be missing, or an empty string."""
         if event.hlc < self._joined_at.get(event.site, ZERO):
             return f"{self._name(event.site)} brought rows along when it joined, without their history"
+        # The author's events are complete only up to `reached`. Any between that and `at_ms` may still be on their way.
         reached = self._arrived_up_to.get(event.site, ZERO)
         if event.site != self._own and reached < event.hlc and reached.physical <= at_ms:
             return f"earlier changes by {self._name(event.site)} have not all arrived yet"
@@ -87,6 +88,8 @@ class Completeness:
 
     def warnings(self, at_ms: int = -1) -> list[str]:
         """Describe the gaps that can affect the rows as of `at_ms`. By default, describe every gap in the log."""
+        # `_not_synced` is the time before the table was synced. The rows of that time are unknown, but no event is
+        # missing.
         gaps = self._log_gaps if at_ms < 0 else [*self._log_gaps, self._not_synced]
         return self._describe(gap for gap in gaps if at_ms < gap.exact_from_ms)
 
@@ -139,7 +142,10 @@ class Completeness:
 
 
 def _first_event_ms(tx: Tx, table_no: int | None) -> list[int]:
-    """Return the earliest time among the table's first logged events, if there are any."""
+    """Return the earliest time among the table's first logged events, as a list that is empty if there are none.
+
+    The log counts events per *chunk* of positions, so only the first chunk that has any is searched.
+    """
     sql = "SELECT min(chunk) FROM meshnode_log_counts WHERE table_no = ? AND events > 0"
     (chunk,) = tx.execute(sql, (table_no,)).fetchone()
     if chunk is None:

@@ -20,7 +20,7 @@ from meshnode.store.tables.row_heads import HeadReader
 
 
 class MergedCells:
-    """Reads the ancestry of one table's events."""
+    """Reads the ancestry of one table's events. `_columns` are its columns with a merge rule."""
 
     def __init__(self, history: TableHistory) -> None:
         self._history = history
@@ -37,10 +37,11 @@ class MergedCells:
 
     def are_inseparable(self, past: PastRow, cutoff: Cutoff) -> bool:
         """Return whether leaving out one device's events would keep one of its edits, or lose another device's."""
+        # A cutoff without a site reverts the edits of all devices, so nothing has to be separated.
         if cutoff.site is None or not self._columns:
             return False
-        since = past.state.tombstone or b""
-        writes = [self._reader.write_of(event) for _, event in past.events if event.rank > since]
+        last_delete = past.state.tombstone or b""
+        writes = [self._reader.write_of(event) for _, event in past.events if event.rank > last_delete]
         return any(_is_inseparable([w for w in writes if name in w.cells], name, cutoff) for name in self._columns)
 
     @cached_property

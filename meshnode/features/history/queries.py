@@ -76,6 +76,7 @@ class HistoryQueries:
             search = search._replace(limit=limit, offset=offset, timeout_s=_time_limit(timeout_s), hidden=hidden)
             await runtime.files.flush()
             pages = find_pages(runtime, search, at_ms)
+            # The pages share a SQLite connection, so they must all be read and closed on one thread.
             thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-rows")
             try:
                 while page := await asyncio.wrap_future(thread.submit(next, pages, None)):
@@ -87,6 +88,7 @@ class HistoryQueries:
         return stream()
 
     async def run_query(self, sql: str, params: Sequence[Value] = (), *, timeout_s: float = QUERY_S) -> QueryResult:
+        """Run a SELECT in the first adopted file that has its tables, or else in the node's own database."""
         runtime = self._runtime
         runtime.check_open()
         await runtime.files.flush()

@@ -83,7 +83,10 @@ class _Write(NamedTuple):
 
 
 class RevertPlan:
-    """Plans a revert within one snapshot. Rows with events after the log position `previewed` are skipped."""
+    """Plans a revert within one snapshot. Rows with events after the log position `previewed` are skipped.
+
+    If `cutoff.site` is set, only that device's events are undone. `cells` are the values to write, or None to delete.
+    """
 
     def __init__(self, history: TableHistory, cutoff: Cutoff, previewed: int | None = None) -> None:
         if pending_purges.pending(history.tx):
@@ -97,7 +100,10 @@ class RevertPlan:
         self._is_in_use = awaits_close(history.tx, history.table.no)
 
     def steps(self, key: Key, after: bytes = b"") -> Iterator[list[RevertStep]]:
-        """Yield the steps for each key, in order. If an id has had several rows, all are reverted or none."""
+        """Yield the steps for each key, in order. If an id has had several rows, all are reverted or none.
+
+        `key` selects one row. If it is None, the whole table is covered, resuming after the encoded key `after`.
+        """
         if key is None:
             yield from self._grouped_steps(self.history.states(after))
             return
@@ -123,7 +129,9 @@ class RevertPlan:
             yield steps if skip is None else [skip._replace(key_bytes=steps[-1].key_bytes)]
 
     def _steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[RevertStep]:
+        """Yield a step for each of these rows that the revert changes or must skip."""
         for key_bytes, state in states:
+            # When undoing a transaction, a row has no cutoff if the transaction's events for it were revoked.
             if (cutoff := self._cutoff_of(key_bytes)) is None:
                 continue
             # A merged cell can include an excluded edit although another device's write is its latest.
@@ -199,6 +207,7 @@ class RevertPlan:
 
     def _changed_cells(self, past: PastRow, state: RowState, current: Values) -> Values:
         """Return the past values of the cells that have since been written with another value."""
+        # A cell that had no event then goes back to what SQL showed for it, such as its default.
         wanted = {**self._unwritten.shown(past.values), **past.values}
         event_by_rank = {event.rank: event for _, event in past.events}
         cells = {}
@@ -215,8 +224,10 @@ class RevertPlan:
         """Return why a row must not be written, or an empty string."""
         if self._previewed is not None and any(position > self._previewed for position, _ in past.events):
             return CHANGED_SINCE
+        # The adopted file cannot be read until its application closes it, so it may have later writes.
         if self._is_in_use:
             return _IN_USE
+        # If a row's key names a device as its origin, only that device may write it.
         if not may_sign(self._site, queries.key_of(key_bytes)):
             return _OTHER_ORIGIN
         if cells is None:
@@ -229,6 +240,7 @@ class RevertPlan:
 
     def _undoes_migration(self, past: PastRow, cells: Values) -> bool:
         """Return whether writing `cells` could discard or unconvert values that an application's migration wrote."""
+        # A column that the past row lacked gets its default. If it is really a renamed one, that loses its value.
         resets_new_columns = cells.keys() - past.values.keys()
         if resets_new_columns and self._unwritten.may_be_renamed(past.values):
             return True

@@ -88,6 +88,7 @@ def _check_arguments(request: RevertRequest) -> None:
 
 
 def _tables_to_revert(tx: Tx, home: Path, request: RevertRequest) -> list[str]:
+    """Return the named table, the tables of the named adopted file, or else all tables."""
     if request.table is not None:
         return [request.table]
     if request.file is None:

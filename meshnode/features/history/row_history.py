@@ -30,7 +30,10 @@ _NO_CONTENT: Final = "changes to column {} are left out where this device lacks 
 
 
 def row_history(history: TableHistory, key: Key, before: str | None, limit: int) -> RowHistory:
-    """Return a page of a row's history, newest first."""
+    """Return a page of a row's history, newest first.
+
+    `before` is the id of the previous page's last event. A page ends early once it reaches `PAGE_BYTES`.
+    """
     key = history.key_columns(key)
     names = {each.site: each.name for each in named_sites(history.tx, history.membership.members())}
     # An adopted table can reuse an id, so one key may stand for several rows.

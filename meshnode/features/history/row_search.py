@@ -77,10 +77,12 @@ def _current_pages(source: RowSource, search: Search) -> Generator[RowPage]:
             with reader.snapshot() as tx:
                 table = queries.Table(tx, *parse_table(search.table)).destination
                 search.order(table)  # raises for an unknown column
+                # Unless the search asks for them, leave out the rows that an adopted file hides because of a conflict.
                 hidden = set() if search.hidden else file_conflicts.hidden_keys(tx, table.no)
                 warnings[:] = [_HIDDEN.format(pluralize(len(hidden), "row"))] if hidden else []
                 with time_limit(tx, search.timeout_s):
                     page = pages.read(tx, hidden)
+            # Unlike a past row, a current one is always certain.
             yield from ((row, True) for row in page)
 
     with closing(source.open_reader()) as reader:
@@ -131,6 +133,7 @@ def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
         key, certain = queries.key_of(key_bytes), True
         if not table.resolves(key):  # left over from an earlier primary key
             continue
+        # Replay the row if it has changed since, or if the table lacks events that wait for a large value.
         if cutoff.affects(state) or key_bytes in history.waiting:
             state, values, certain, _ = history.past(key_bytes, state, history.current(key, state), cutoff)
         elif (row := history.rows.get(key)) is not None:  # unchanged since then

@@ -61,6 +61,7 @@ class RevertService:
             for steps in scope.steps(after):
                 batch.append(steps)
                 size += sum(len(step.key_bytes) + values_size(step.cells or {}) for step in steps)
+                # The steps for a single key cannot be resumed, so they must all be in one batch.
                 if key is None and (len(batch) == BATCH_ROWS or size >= _BATCH_BYTES):
                     more = True
                     break
@@ -83,7 +84,11 @@ class RevertService:
 
 
 def _write_batch(batch: Sequence[Sequence[RevertStep]], engine: Engine) -> list[RevertedRow]:
-    """Write the rows that have not changed since they were planned, as one changeset."""
+    """Write the rows that have not changed since they were planned, as one changeset.
+
+    Each item of `batch` has the steps for one key, which are all written or all skipped. An event that waits for a
+    large value also counts as a change.
+    """
     context = engine.context
 
     def write(tx: Tx) -> list[RevertedRow]:
@@ -119,6 +124,7 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
         yield change(None)
         return
     first, *rest = map(change, payloads(step.cells, len(step.key_bytes)))
+    # A restore may need a new delete first, or it would look like an offline edit that missed the old one.
     yield from insert_over(context, destination, step.state, first) if step.view.action == "restore" else [first]
     yield from rest
 

@@ -37,11 +37,14 @@ _SKIPPED: Final = (
 
 
 class Cutoff(NamedTuple):
-    """Selects the events after a time: all of them, or those of one site."""
+    """Selects the events after a time: all of them, or those of one site.
+
+    `first`, if set, is the rank of the first selected event, for a cutoff within a millisecond.
+    """
 
     at_ms: int
     site: bytes | None = None
-    first: Rank | None = None  # the first of them, if it shares its millisecond with events that stay
+    first: Rank | None = None
 
     def excludes(self, rank: Rank | None) -> bool:
         """Return whether the event with this rank is selected, and so left out of the past row."""
@@ -217,6 +220,7 @@ class TableHistory:
 
     def _was_created_after(self, key: bytes, cutoff: Cutoff) -> bool:
         """Return whether the row was created after the cutoff. A token in its key has that time (profile §5.10)."""
+        # If only one site's events are undone, the row may remain however late it was created.
         if not self.table.has_token or cutoff.site is not None:
             return False
         return token_keys.born_ms(queries.key_of(key)[self.table.key[-1].name]) > cutoff.at_ms

@@ -68,6 +68,7 @@ class LoggedTransaction:
         seen = set()
         for entry in (each for each in self._entries if each.table_no == table_no):
             event = event_log.read_row(tx, entry.position)
+            # An annotation only records ancestry, and changes no row.
             if event is not None and not event.is_annotation and event.key_bytes not in seen:
                 seen.add(event.key_bytes)
                 yield event.key_bytes
@@ -109,6 +110,7 @@ def _split_at_pauses(run: Iterable[_LogEntry]) -> list[LoggedTransaction]:
     """Split a run of events into transactions, wherever the application paused."""
     entries = sorted(run)
     mark = mark_of(entries[-1].site, entries[-1].hlc)
+    # The log lacks part of the changeset if the final event is not marked as last, or too few come before it.
     is_partial = mark is not None and not (mark.last and mark.place + 1 == len(entries))
     parts = [entries[:1]]
     for earlier, entry in pairwise(entries):

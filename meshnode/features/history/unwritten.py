@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class UnwrittenCells:
-    """An event cannot make a cell unwritten again, so a revert writes the value that SQL showed for it."""
+    """An event cannot make a cell unwritten again, so a revert writes the value that SQL showed for it.
+
+    `_file_columns` are the table's columns as the members' adopted files define them.
+    """
 
     def __init__(self, history: TableHistory) -> None:
         self._history = history
@@ -55,7 +58,10 @@ class UnwrittenCells:
         return bool(lost - {*self._renames.values(), *(self._binding.once_dropped if self._binding else ())})
 
     def clears_migrated(self, past: PastRow, cells: Values) -> bool:
-        """Return whether a default would replace a value that a migration computed, and will not compute again."""
+        """Return whether a default would replace a value that a migration computed, and will not compute again.
+
+        `cells` are the values that the revert would write. Those that the `past` row lacked are defaults.
+        """
         defaulted = cells.keys() - past.values.keys() - self.renamed(past.values).keys()
         if not (defaulted and self._file_columns):
             return False
@@ -102,7 +108,9 @@ class UnwrittenCells:
             elif not column.not_null:
                 defaults[name] = None
         for each in self._file_columns:
-            # A filler is the value that a migration gave every existing row, so it overrides the default.
+            # A filler is the value that a migration gave every existing row, so it overrides the default. Older nodes
+            # left nulls out of an insert, so the default applies only under NOT NULL or in a table with tokens, which
+            # they never wrote.
             uses_default = each.filler is None and (each.not_null or table.has_token)
             value = each.default if uses_default else each.filler
             if value is None and each.not_null:
