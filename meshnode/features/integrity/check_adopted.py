@@ -103,7 +103,7 @@ def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator
 
 
 def shown_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
-    """Yield the base rows that the file should have: all except those that a conflict keeps out of it."""
+    """Yield the base rows that the file should have. A row is `hidden` if, for example, it breaks a constraint."""
     after = b""
     while page := base_rows.page(tx, table_no, after, _PAGE_ROWS):
         yield from (base for _, base in page if not base.hidden)

@@ -160,10 +160,11 @@ class SnapshotScan:
         """Yield the events and rows in the marked leaves. `marks` has one flag per leaf for each set."""
         if any(marks[EVENTS]):
             yield from self._events_in(tx, marks[EVENTS])
-        rows = bytearray(one | other for one, other in zip(marks[ROWS], marks[FROZEN], strict=True))
-        if any(rows):
-            found = self._rows_in(tx, rows)
-            yield from ((item, location) for item, location in found if marks[location.set][leaf_of(item)])
+        # ROWS and FROZEN share one index, so search it once and then filter by each row's own set.
+        row_leaves = bytearray(one | other for one, other in zip(marks[ROWS], marks[FROZEN], strict=True))
+        if any(row_leaves):
+            candidates = self._rows_in(tx, row_leaves)
+            yield from ((item, location) for item, location in candidates if marks[location.set][leaf_of(item)])
 
     # --- events
 
@@ -174,7 +175,7 @@ class SnapshotScan:
         while page := cursor.fetchmany(SLICE):
             rows, tables = event_filter.select(page)
             items = items_of(key, map(bytes_of, rows))
-            if len(set(tables)) == 1:
+            if len(set(tables)) == 1:  # fast path
                 sums.add(tables[0], items)
             else:
                 for table in set(tables):
@@ -186,11 +187,13 @@ class SnapshotScan:
         """Find the events of the marked leaves, by hashing again only the slices of the log that have any."""
         event_filter = EventFilter(tx, self.agreement)
         for slice_no in self._events.slices(leaves):
-            following = slice_no + 1
-            last = (
-                self._slice_positions[following] - 1 if following < len(self._slice_positions) else self._last_position
+            next_slice = slice_no + 1
+            last_position = (
+                self._slice_positions[next_slice] - 1
+                if next_slice < len(self._slice_positions)
+                else self._last_position
             )
-            for row in scan_queries.scan_log(tx, self._slice_positions[slice_no], last):
+            for row in scan_queries.scan_log(tx, self._slice_positions[slice_no], last_position):
                 table = event_filter.table_of(row)
                 item = item_of(self.agreement.key, bytes_of(row))
                 if table is not None and leaves[leaf_of(item)]:
@@ -201,14 +204,14 @@ class SnapshotScan:
     def _read_rows(self, tx: Tx, table: int, sums: Sequence[_Sums], on_progress: OnProgress) -> None:
         """Hash a table's rows into the totals of their sets, and remember where each slice starts."""
         source = open_table(tx, self.agreement, table)
-        if source is None:
+        if source is None:  # only this table's events are compared
             return
         set_of = RowClassifier(self.agreement, table).set_of
         unreported = 0
         for page in scan_queries.pages(source):
             items = items_of(self.agreement.key, scan_queries.encode_rows(table, page))
             sets = list(map(set_of, page))
-            if sets.count(ROWS) == len(sets):
+            if sets.count(ROWS) == len(sets):  # fast path
                 sums[ROWS].add(table, items)
             else:
                 for set_no in (ROWS, FROZEN):
@@ -231,7 +234,7 @@ class SnapshotScan:
             if table not in sources:
                 sources[table] = open_table(tx, self.agreement, table)
             source = sources[table]
-            if source is None:
+            if source is None:  # the table's definition has changed since the scan
                 continue
             rows = source.between(first, self._end_of(slice_no))
             set_of = RowClassifier(self.agreement, table).set_of
@@ -259,10 +262,14 @@ class EventFilter:
         self._horizons = [each.horizon for each in agreement.tables]
         numbers = TableNumbers()
         entries = [numbers.entry(tx, each.schema, each.name) for each in agreement.tables]
+        # Maps local table numbers to indexes in the agreement. A table that only the peer knows has no number.
         self._tables = {entry.no: at for at, entry in enumerate(entries) if entry.no is not None}
 
     def table_of(self, row: LoggedRow) -> int | None:
-        """Return the index of the event's table in the agreement, or None if the event is excluded."""
+        """Return the index of the event's table in the agreement, or None if the event is excluded.
+
+        An event past the bound is counted in `above`, and one before the horizon in `below`.
+        """
         _, table_no, physical, logical, _ = row
         table = self._tables.get(table_no)
         if table is None:
@@ -294,7 +301,7 @@ class EventFilter:
         numbers = {table_no for _, table_no, _, _, _ in page}
         physicals = [physical for _, _, physical, _, _ in page if type(physical) is int]
         table = self._tables.get(numbers.pop()) if len(numbers) == 1 else None
-        if table is None or len(physicals) < len(page):
+        if table is None or len(physicals) < len(page):  # a time too large for an SQLite integer is not an int
             return None
         lowest, highest = self._horizons[table].physical, self._bound.physical
         return table if lowest < min(physicals) and max(physicals) < highest else None

@@ -47,22 +47,23 @@ class ChecksumDifference(NamedTuple):
 
 
 def compared_tables(tx: Tx, offered: Scope) -> list[tuple[TableEntry, ReplicatedTable]]:
-    """Return the usable tables that replicate in full with a peer, as many as fit in a frame."""
+    """Return the usable tables that replicate in full with a peer whose scope is `offered`, up to a frame's limits."""
     replicated, columns = ReplicatedTables(tx, offered), 0
-    found: list[tuple[TableEntry, ReplicatedTable]] = []
+    tables: list[tuple[TableEntry, ReplicatedTable]] = []
     for entry, table in queries.registered_tables(tx):
         if not isinstance(table, str) and replicated.is_fully_replicated(entry):
             columns += len(table.columns)
-            if columns > COMPARED_COLUMNS or len(found) == COMPARED_TABLES:
+            if columns > COMPARED_COLUMNS or len(tables) == COMPARED_TABLES:
                 break
-            found.append((entry, table))
-    return found
+            tables.append((entry, table))
+    return tables
 
 
 def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[TableChecksums, ...]:
     """Return the checksums of the compared tables. `stale_files` has the numbers of the files that are not current."""
     tables = compared_tables(tx, offered)
     file_of = dict(tx.execute("SELECT table_no, file_no FROM meshnode_file_tables").fetchall())
+    # A table is erased if `forget` or `evict --all` has removed current values, so it may differ on purpose.
     not_erased = {table.no: entry for entry, table in tables if not _is_erased(tx, entry)}
     file_shapes = {
         file.no: _file_shape(tx, file, [not_erased.get(no) for no in file_of if file_of[no] == file.no])
@@ -71,7 +72,7 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
     summaries = []
     for entry, table in tables:
         stored = row_checksums.read(tx, table.no)
-        file_shape = file_shapes.get(file_of.get(table.no, 0))
+        file_shape = file_shapes.get(file_of.get(table.no, 0))  # also None if the table is in no adopted file
         columns = (Checksum(_column_shape(each), stored.columns.get(name, 0)) for name, each in table.columns.items())
         summaries.append(
             TableChecksums(
@@ -99,7 +100,7 @@ def comparable(own: TableChecksums, other: TableChecksums) -> Comparable:
 
 def difference(ours: TableChecksums, theirs: TableChecksums) -> ChecksumDifference | None:
     """Compare the parts of a table that both devices define alike. Return None if they are equal."""
-    if ours.rows.shape != theirs.rows.shape:
+    if ours.rows.shape != theirs.rows.shape:  # with different primary keys, nothing can be compared
         return None
     here, there = comparable(ours, theirs), comparable(theirs, ours)
     # A write that both sides apply cancels out in the XOR, so the same difference can be recognized again.
@@ -135,7 +136,7 @@ def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) 
             [[*each.columns], each.parent, [*each.parent_columns], each.on_delete] for each in defined.file.references
         ]
         described[defined.table] = [columns, sorted(map(list, defined.file.uniques)), sorted(references)]
-    if file.state.waiting or version_differences(tx, file):
+    if file.state.waiting or version_differences(tx, file):  # `waiting` tables need the file to be migrated
         return None
     return shape_digest([described])
 

@@ -45,7 +45,7 @@ class ReplicatedTables:
     def is_fully_replicated(self, entry: TableEntry) -> bool:
         """Return whether every event of the table is both accepted and sent."""
         return (
-            not entry.reserved
+            not entry.reserved  # a name that belongs to SQLite or meshnode
             and self._policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
             and self._policy.days(entry.table_class) == inf
             and self._offered.contains(entry.schema, entry.name)

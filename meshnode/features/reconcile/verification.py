@@ -83,7 +83,10 @@ class Verification:
         )
 
     async def _with_retries(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
-        """Retry if the connection was replaced, as happens when both sides dial at once."""
+        """Compare, and return the report and the numbers of events resent by this side and by the peer.
+
+        Retry if the connection was replaced, as happens when both sides dial at once.
+        """
         for tries_left in reversed(range(TRIES)):
             driver = self._network.driver_to(self._site)
             try:
@@ -117,14 +120,14 @@ class Verification:
             self._on_progress(VerifyProgress(state="waiting"))
             outcome = await initiator.run()
             self._on_progress(VerifyProgress(state="comparing", items=progress.items))
-            found = classify_differences(outcome.search, outcome.agreement)
-            report = _report(self._site, self._name, outcome, found)
-            ours, theirs = found.missing
-            if not repair or not (ours or theirs):
+            divergence = classify_differences(outcome.search, outcome.agreement)
+            report = _report(self._site, self._name, outcome, divergence)
+            only_here, only_there = divergence.missing
+            if not repair or not (only_here or only_there):
                 return report, (0, 0)
-            self._on_progress(VerifyProgress(state="repairing", items=len(ours) + len(theirs)))
-            await _repair(self._storage, initiator, outcome, found)
-            return report, (len(ours), len(theirs))
+            self._on_progress(VerifyProgress(state="repairing", items=len(only_here) + len(only_there)))
+            await _repair(self._storage, initiator, outcome, divergence)
+            return report, (len(only_here), len(only_there))
         finally:
             self._comparisons.close(initiator)
 
@@ -146,6 +149,7 @@ class _Progress:
         self._next = 0.0
 
     def read(self, items: int) -> None:
+        """Add `items` to the count of those scanned, and report it at most once per PROGRESS_S."""
         self.items += items
         now = time.monotonic()
         if now >= self._next:
@@ -161,7 +165,9 @@ async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Out
     search, peer = outcome.search, initiator.driver.peer
     search.request_resend(*found.missing)
     await initiator.run_search(search, outcome.agreement)
-    wanted = [name for name in map(search.theirs.names.get, found.missing[1]) if isinstance(name, EventName)]
+    expected_from_peer = [
+        name for name in map(search.theirs.names.get, found.missing[1]) if isinstance(name, EventName)
+    ]
 
     def settled(tx: Tx) -> bool:
         """Return whether the peer has acknowledged all that we resent, and all that it resent is in our log."""
@@ -169,25 +175,26 @@ async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Out
         stream = Stream(peer, sites.find(tx, peer) or 0, PATH)
         arrived = (
             (number := sites.find(tx, each.site)) is not None and event_log.contains(tx, number, each.hlc, each.id)
-            for each in wanted
+            for each in expected_from_peer
         )
-        staged = tx.execute("SELECT 1 FROM meshnode_staged WHERE site_no = ? AND path = ? LIMIT 1", stream.key)
-        return reoffers_of(tx, stream)[0] == 0 and staged.fetchone() is None and all(arrived)
+        in_flight = tx.execute("SELECT 1 FROM meshnode_staged WHERE site_no = ? AND path = ? LIMIT 1", stream.key)
+        return reoffers_of(tx, stream)[0] == 0 and in_flight.fetchone() is None and all(arrived)
 
     loop = asyncio.get_running_loop()
-    end = loop.time() + REPAIR_S
+    deadline = loop.time() + REPAIR_S
     while True:
         change = storage.changed.listen()
-        left = end - loop.time()
-        if await storage.read(settled) or left <= 0:
+        remaining_s = deadline - loop.time()
+        if await storage.read(settled) or remaining_s <= 0:
             return
-        await ChangeNotifier.wait(change, min(left, POLL_S))
+        await ChangeNotifier.wait(change, min(remaining_s, POLL_S))
 
 
 # --- the report
 
 
 def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> VerifyReport:
+    """Build the report on the peer `site`. Differences too numerous to examine (`left_out`) count as a fault."""
     search, agreement = outcome.search, outcome.agreement
     counts = Counter(each.kind.text for each in found.differences)
     if found.moved:  # items that changed during the comparison count as still in transit
@@ -228,7 +235,7 @@ def _table_view(
 ) -> ComparedTableView:
     """Summarize one table's counts on both sides, with a note if its definition or its horizon differs."""
     note, kind = schema_note(own, theirs), ""
-    if note and (own.key or theirs.key):
+    if note and (own.key or theirs.key):  # without a key on either side, both lack the table, and so agree
         kind = DifferenceKind.SCHEMA.text
     if own.horizon != theirs.horizon:
         kind = kind or DifferenceKind.HORIZON.text
@@ -254,6 +261,7 @@ def _table_view(
 
 
 def _describe_horizons(own: Hlc, theirs: Hlc) -> str:
+    """Describe each side's horizon, the time before which it has dropped events. A zero clock means none."""
     here, there = (
         f"horizon {where} {clock_text(each)}" if any(each) else f"no horizon {where}"
         for each, where in ((own, "here"), (theirs, "there"))
@@ -262,6 +270,7 @@ def _describe_horizons(own: Hlc, theirs: Hlc) -> str:
 
 
 def _row_view(row: DifferingRow, table_names: Sequence[str]) -> ComparedRowView:
+    """Describe a differing row, with the first few of the events that only one side has."""
     events = [("here", event) for event in row.ours] + [("there", event) for event in row.theirs]
     return ComparedRowView(
         table=table_names[row.table],

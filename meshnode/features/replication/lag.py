@@ -2,8 +2,9 @@
 
 No I/O. The comparison fails closed: a peer that reported no watermark for a group counts as lacking all of it.
 
-A *group* is one author's events in one table. `applied` has this node's watermarks, and `reported` those that a peer
-sent. `wants` says whether the peer replicates a table, and `accepts` whether this node does.
+A *group* is one author's events in one table, named (site, schema, table). Its *watermark* is the clock up to which a
+device has all of them. `applied` has this node's watermarks, and `reported` those that a peer sent. `wants` says
+whether the peer replicates a table, and `accepts` whether this node does.
 """
 
 from __future__ import annotations
@@ -81,7 +82,8 @@ def lagging_views(
 ) -> list[LaggingView]:
     """List the groups that are stalled locally or behind a peer's watermark, largest gap first.
 
-    A table that this node does not replicate in full is never reported as missing events.
+    A table that this node does not replicate in full is never reported as missing events, or as having a HOLE before
+    events that have arrived.
     """
     views = {
         each.group: _lagging_view(each, name_of) for each in stalled if each.reason != HOLE or accepts(*each.group[1:])
@@ -143,6 +145,7 @@ def _group_view(difference: GroupDifference, name_of: _Names) -> GroupView:
 
 
 def _lagging_view(lagging: StalledGroup, name_of: _Names, told_by: str = "") -> LaggingView:
+    """Describe a group that is behind here. `told_by` names the peer whose watermark shows that, if any."""
     site, schema, table = lagging.group
     has_no_events = lagging.applied == ZERO
     return LaggingView(

@@ -22,7 +22,10 @@ ADDRESS_POLL_S = 1.0
 
 
 async def listen(transports: Transports, settings: NetworkSettings, iroh_port: int) -> str:
-    """Start the enabled transports, or raise with none started. Return a notice if the QUIC port was taken."""
+    """Start the enabled transports, or raise with none started. Return a notice if the QUIC port was taken.
+
+    `iroh_port` is the port that iroh used last. It is used again if QUIC has the configured one.
+    """
     config, notice = settings.config, ""
     try:
         if TRANSPORT_QUIC in config.transports:

@@ -60,13 +60,13 @@ class Mesh:
 
     def may_have_unread_files(self, site: str) -> bool:
         """Return whether the sync folder has a member's bundle that is not imported, or could not be checked."""
-        inbox = self.folder_inbox
+        inbox = self.folder_inbox  # None until the folder has been read
         return bool(self.config.sync_folder) and (inbox is None or bool(self.folder_problem) or site in inbox.unread)
 
     def require_network(self) -> Network:
         """Return the network, or raise UsageError if the node is offline."""
         if self.network is None:
-            require_enabled(self.config)
+            require_enabled(self.config)  # raises a more specific error if a setting is the cause
             raise UsageError("the node is offline: call set_online(True) first")
         return self.network
 
@@ -81,6 +81,7 @@ class Mesh:
 
     @property
     def port(self) -> int:
+        """The UDP port in use or, while offline, the one that the node would listen on."""
         if self.network is not None:
             return self.network.port
         return self.settings.config.port if self._runtime.running else self._runtime.home.port

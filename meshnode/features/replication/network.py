@@ -207,6 +207,7 @@ class Network:
         """A snapshot of each peer's in-memory state, which may be passed to any thread."""
         for driver in self.open_drivers():
             self._update_peer_state(driver)
+        # The members whose stored progress report is as new as any connected peer's copy.
         current = self._reports.gossip.current_sites()
         return self._peer_states | {
             site: replace(self._peer_states.get(site, PeerState()), report_current=True)
@@ -233,6 +234,7 @@ class Network:
             driver.set_connected_sites(linked)
 
     def _connected_sites(self) -> list[bytes]:
+        """Return the peers that are connected and have sent their hello."""
         return [driver.peer for driver in self.open_drivers() if driver.session.hello is not None]
 
     def invite_opened(self, until_ms: int) -> None:
@@ -276,6 +278,7 @@ class Network:
     async def membership_changed(self) -> None:
         """Recheck links, dial targets and announcements, and request newly acceptable events (profile §9)."""
         self._generation = self._storage.engine.context.generation
+        # The introduction is the records that prove our membership to a peer that does not know us yet.
         records = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         fits_frame = sum(map(len, records)) + _ITEM_HEAD * len(records) < INTRODUCE_BYTES
         self._introduction = records if fits_frame else ()
@@ -348,6 +351,7 @@ class Network:
         self._drivers[link] = driver
         link.allow_streams(True)  # a blob stream can overtake the peer's hello
         link.on_moved = partial(self._path_changed, driver)
+        # A link is not live yet if, for example, the peer still has to prove that it is a member (`admitted`).
         if link.live:
             driver.start()
         elif link.opened_by_us and not link.admitted:
@@ -369,7 +373,7 @@ class Network:
 
     def _is_known_to(self, peer: bytes) -> bool:
         """Return whether a peer has our records: it has sent us a hello, or one of us vouched for the other."""
-        if peer in self._unknown_to:
+        if peer in self._unknown_to:  # it closed a connection with NOT_A_MEMBER
             return False
         by_site, own = self._membership.by_site, self.settings.key.site
         vouched_for_us = own in by_site and by_site[own].vouched_by == peer
@@ -393,6 +397,7 @@ class Network:
         self._spawn(self._clock.on_hello(peer_hello))
         self._known_to.add(driver.peer)
         self._unknown_to.discard(driver.peer)
+        # On the LAN, the address that a peer dialed us from is one at which we can dial it later.
         if not driver.link.opened_by_us and driver.link.route is Route.LAN:
             self._save_inbound_address(driver)
         before = self._peer_states.get(driver.peer, PeerState())
@@ -425,7 +430,7 @@ class Network:
 
     def _on_commit(self, driver: SessionDriver, result: CommitResult) -> None:
         """Act on a peer's committed frames: follow membership changes, and offer the new events to the other peers."""
-        if result.own_events_returned:
+        if result.own_events_returned:  # events that this node had lost, as after a restore
             self.own_events_returned()
         if result.membership_changed or self._storage.engine.context.generation != self._generation:
             self._spawn(self.membership_changed())
@@ -448,6 +453,7 @@ class Network:
         self._drivers.pop(driver.link, None)
         self._closing.add(driver)
         self._spawn(self._finish_session(driver))
+        # The peer still counts as connected if a newer link has replaced this one.
         if not any(other.peer == driver.peer for other in self.open_drivers()):
             state = replace(self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why)
             if state.awaits_backlog and ending.code is CloseCode.DUPLICATE:
@@ -461,6 +467,7 @@ class Network:
         self._storage.changed.notify()
 
     def _on_closed_by_peer(self, peer: bytes, code: CloseCode | None) -> None:
+        """Act on the close codes by which a peer says something about this device."""
         if code is CloseCode.NOT_A_MEMBER:
             self._unknown_to.add(peer)  # the next connection presents our membership records
         elif code is CloseCode.TWIN:  # the peer has seen two copies of this device running
@@ -514,7 +521,10 @@ class Network:
         self._spawn(self._record_duplicate_identity(text))
 
     async def resumed(self) -> None:
-        """Resume sending after the user chose this copy. Local writes wait until its own history is fetched."""
+        """Resume sending once the user has chosen this copy of a duplicated or restored device to carry on.
+
+        Local writes wait until connected peers have returned the device's own missing events.
+        """
         self.publishing = True
         for driver in self.open_drivers():
             driver.allow_sending(True)
@@ -524,6 +534,7 @@ class Network:
     # --- pairing
 
     async def _pair(self, link: Link, handshake: Awaitable[bytes | None]) -> None:
+        """Wait for a pairing handshake, which returns the admitted key or None, and follow up on a new member."""
         if await handshake is not None:
             log_event(logger, logging.INFO, LogEvent.MEMBER_JOINED, peer=short_text(link.site))
             await self.joined()
@@ -565,6 +576,7 @@ class Network:
         )
 
     def _dial_failed(self, attempt: Attempt, reason: str) -> None:
+        """Log a failed dial, and keep the reason for `status` if it is known which member was meant."""
         site = attempt.expect_site
         address = attempt.addresses[0].label if attempt.addresses else ""
         log_event(
@@ -580,6 +592,7 @@ class Network:
         return self._storage.engine.context.membership
 
     def _members(self) -> list[bytes]:
+        """Return the sites of the members that are not retired."""
         return [member.site for member in self._membership.members() if member.cutoff is None]
 
     def open_drivers(self) -> list[SessionDriver]:

@@ -84,7 +84,7 @@ class MeshSnapshot(msgspec.Struct, frozen=True):
         return self.name_of(stored.via) if stored is not None and stored.via is not None else ""
 
     def name_of(self, site: bytes) -> str:
-        """Return a site's display name."""
+        """Return a site's display name: its current one, else the one that it joined with, else its short id."""
         if site == self.own and self.own_name:
             return self.own_name
         row, member = self.rows.get(site), self.membership.by_site.get(site)
@@ -111,20 +111,32 @@ def read_mesh(
     tx: Tx, membership: Membership, own: bytes, peer_states: Mapping[bytes, PeerState], now_ms: int, own_name: str = ""
 ) -> MeshSnapshot:
     """Read the state that all peer views share."""
-    marks = {}
+    reported = {}
     for site in membership.by_site:
+        # Prefer the watermarks that a peer has sent during this run to the stored ones.
         on_link = peer_states[site].watermarks if site in peer_states else {}
-        marks[site] = {
+        reported[site] = {
             group: mark
             for group, mark in (on_link or peer_watermarks.of_peer(tx, site)).items()
             if membership.key_of(group[0]) is not None  # ignore watermarks for unknown sites
         }
-    marks.pop(own, None)
+    reported.pop(own, None)
     applied = {(each.site, each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
     policy, classes = policies.read(tx), policies.classes(tx)
     reports = ReportReader(tx, membership, applied, now_ms)
     return MeshSnapshot(
-        tx, membership, own, peer_states, peers.read_all(tx), applied, marks, policy, classes, now_ms, reports, own_name
+        tx,
+        membership,
+        own,
+        peer_states,
+        peers.read_all(tx),
+        applied,
+        reported,
+        policy,
+        classes,
+        now_ms,
+        reports,
+        own_name,
     )
 
 
@@ -170,7 +182,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     tx = mesh.tx
     row = mesh.rows.get(member.site)  # from its last hello or bundle; None if there has been no contact
     state = mesh.peer_states.get(member.site, PeerState())
-    note = state.stopped or state.note
+    note = state.stopped or state.note  # why sending is stalled, or else why the last connection failed
     stuck = bool(state.stopped)
     pending, groups = Backlog(), PeerGroups()
     blobs = 0

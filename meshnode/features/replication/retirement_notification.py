@@ -32,7 +32,7 @@ class RetirementNotifier:
             site = self._link.site
             proof = await storage.transact(lambda context, tx: tuple(load_retirement_proof(context, tx, site)), site)
             encoded = encode_frame(Introduce(records=proof))
-            if len(encoded) <= INTRODUCE_BYTES:
+            if len(encoded) <= INTRODUCE_BYTES:  # if the proof is too large, the peer gets only the close code
                 self._link.send_control(frame(encoded))
                 await self._drain()
         self._link.close(CloseCode.RETIRED, WHY)

@@ -35,7 +35,11 @@ class RowCheck:
         ] = {}  # by site, the tables whose checksums have not matched yet
 
     async def add_to(self, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
-        """If `result` says that all events are delivered, compare rows and add the members whose rows differ."""
+        """If `result` says that all events are delivered, compare rows and add the members whose rows differ.
+
+        Sets `is_final` if no comparison is pending, so that waiting longer would not help. Differences that a user
+        `intended`, by erasing rows, only cause warnings.
+        """
         self.is_final = False
         if not result.complete:
             return result

@@ -77,7 +77,7 @@ class ReplicationService:
         members = [
             each
             for each in await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer))
-            if each.cutoff is None
+            if each.cutoff is None  # not retired
         ]
         linked = self._runtime.peers.linked
         asked = await self._runtime.storage.write(
@@ -121,6 +121,7 @@ class ReplicationService:
         views = [view for view in await self._mesh.read(peer_views) if not view.retired]
         streams = await self._runtime.storage.read(lambda tx: outbound_stream.streams(tx, "meshnode_inbound"))
         senders = {site_text(stream.peer) for stream in streams}  # a member whose sending is paused opens none
+        # `awaits_backlog`: the member has not finished sending. `ahead`: it is known to have more than this node.
         unfinished = [view for view in views if view.site in linked and linked[view.site].awaits_backlog]
         finished = [view for view in views if view.site in linked and view not in unfinished and not view.ahead]
         if everyone:
@@ -130,6 +131,7 @@ class ReplicationService:
         if not views or (finished and not is_receiving):
             return True
         # With a sync folder there always is an earlier bundle, which says nothing about later changes.
+        # So the folder must also have been read, and show nothing to be missing (an empty `FolderInbox`).
         if self._mesh.config.sync_folder and (is_receiving or self._mesh.folder_inbox != FolderInbox()):
             return False
         return any(stream.path == BUNDLE_PATH for stream in streams)
@@ -148,9 +150,16 @@ class ReplicationService:
         return f"a file from {names} in the sync folder is incomplete or has not been imported" if names else ""
 
     async def _deleted_rows_reason(self, views: Sequence[PeerView]) -> str:
-        """Return a reason if a member disconnected before any was asked for the values that a conflict needs, or ""."""
-        away = {bytes.fromhex(view.site) for view in views if not (view.linked or view.retired)}
-        scopes = await self._runtime.storage.read(lambda tx: _scopes_of_recent_peers(tx, away)) if away else []
+        """Return a reason to keep waiting if a conflict needs a deleted row's values, or "".
+
+        This applies only if no member has answered for the row yet, and one that could was connected a moment ago.
+        """
+        disconnected = {bytes.fromhex(view.site) for view in views if not (view.linked or view.retired)}
+        scopes = (
+            await self._runtime.storage.read(lambda tx: _scopes_of_recent_peers(tx, disconnected))
+            if disconnected
+            else []
+        )
         network = self._mesh.network
         rows = await network.comparisons.unasked_rows() if network and scopes else []
         can_ask = any(scope.contains(row.schema, row.table) for scope in scopes for row in rows)
@@ -202,6 +211,7 @@ class ReplicationService:
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._runtime.files.flush(min(deadline - loop.time(), FLUSH_S))
             result = await row_check.add_to(_with_files(result, stale_files), views)
+            # An automatic merge writes new events, so check again if one was queued (None) or ran meanwhile.
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                 result = _with_reasons(result, "concurrent edits are being merged")
                 row_check.is_final = False
@@ -221,7 +231,11 @@ class ReplicationService:
     async def _check_delivery(
         self, *, live_only: bool, only: bytes | None, require_contact: bool
     ) -> tuple[WaitResult, list[PeerView]]:
-        """Check once whether events and blobs are delivered both ways. Also return the members that were checked."""
+        """Check once whether events and blobs are delivered both ways. Also return the members that were checked.
+
+        `live_only` limits the check to connected members, and `only` to one site. With `require_contact`, each member
+        must also have connected, or reported through another, since this node came online.
+        """
         before = self._peer_states()
         views = [view for view in await self._mesh.read(peer_views) if only is None or view.site == site_text(only)]
         unsure = set()  # members that count as not in sync, whatever their acks say
@@ -244,6 +258,7 @@ class ReplicationService:
 def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
     """Return the scopes of those sites that were just connected, and whose release can send deleted rows."""
     seen = {site for site, row in peers.read_all(tx).items() if wall_ms() - row.last_seen_ms < _RECONNECT_MS}
+    # Such a release is recognized by its announcement that it can read the ancestry of events.
     upgraded = Periods(schema_records.announcements(tx)).latest
     return [peers.scope_of(tx, site) for site in sites & seen if site in upgraded]
 

@@ -202,7 +202,7 @@ class SessionDriver:
         self._execute(self.session.policy_changed(self._now_ms(), widened=widened))
 
     async def stopped(self) -> None:
-        """Wait for running jobs to finish."""
+        """Wait for running jobs to finish, including any that they start meanwhile."""
         while pending := [task for task in self._tasks if not task.done()]:
             await asyncio.wait(pending)
 
@@ -210,11 +210,12 @@ class SessionDriver:
 
     def _on_control_bytes(self, data: bytes) -> None:
         """Feed bytes from the control stream to the session, and act on a change in the peer's backlog or links."""
-        links, incoming = self.session.peer_links, self.session.incoming
+        # The members that the peer is connected to, and the number of events that it has yet to send.
+        links_before, incoming_before = self.session.peer_links, self.session.incoming
         self._execute(self.session.control_untrusted(data, self._now_ms()))
-        if self.session.incoming > incoming:
+        if self.session.incoming > incoming_before:
             self._storage.expect_events(self.session.incoming)
-        if (self.session.peer_links, self.session.incoming) != (links, incoming):
+        if (self.session.peer_links, self.session.incoming) != (links_before, incoming_before):
             self._hooks.on_state_change(self)  # the peer may now need reports that it used to get directly
         self._apply_backpressure()
 
@@ -231,12 +232,14 @@ class SessionDriver:
             self.link.resume()
 
     def _on_closed(self, code: CloseCode | None, reason: str, local: bool) -> None:
+        """Stop the timers and the session, and report the end. `local` says that this side closed the link."""
         self._timer.cancel()
         if self._hello_timeout is not None:
             self._hello_timeout.cancel()
         self._link_closed.set()
         self.session.send_bye(code or CloseCode.DONE, reason)  # stops running jobs from producing further effects
-        self._verify_ahead.begin(())
+        self._verify_ahead.begin(())  # cancels the pending signature checks
+        # The peer was told only "internal error" about a local failure, so prefer the real cause.
         ending = SessionEnd(code, self._local_error or self._bye_reason or reason, local)
         self._log(LogEvent.LINK_DOWN, code=ending.name, by=ending.by, reason=ending.reason)
         self._hooks.on_end(self, ending)
@@ -248,6 +251,7 @@ class SessionDriver:
     # --- effects out
 
     def _execute(self, effects: Iterable[Effect]) -> None:
+        """Carry out the session's effects in order. Those that need the store run as tasks."""
         for effect in effects:
             match effect:
                 case SendControl(data):
@@ -275,6 +279,7 @@ class SessionDriver:
                     self._spawn(self._commit(effect, self._verify_ahead.take(effect.frames)))
                 case Advance() if not self._unstarted_tasks:
                     # Submit now, so that staging can share the transaction of the write that caused it.
+                    # With tasks yet to start, that would overtake their jobs, so the last case handles it.
                     self._spawn(self._finish_outbound(self._submit_outbound(effect)))
                 case Introduced(records):
                     self._spawn(self._introduce(records))
@@ -285,6 +290,7 @@ class SessionDriver:
         self._set_timer()
 
     def _dispatch_untrusted(self, frame: CompareFrame | Progress) -> None:
+        """Pass a progress or comparison frame to its handler, and close the link if it breaks the protocol."""
         try:
             if isinstance(frame, Progress):
                 self._hooks.on_progress(self, frame)
@@ -322,7 +328,7 @@ class SessionDriver:
 
     async def _request_own_history(self, job: RolledBack) -> None:
         """Ask the peer for the events that this node lost by being restored from an old copy (profile §8.8)."""
-        if job.claimed is not None:
+        if job.claimed is not None:  # the peer knows of an event of ours that we lack, so local writes must wait
             self._hooks.on_rollback(self)
         requests = await self._storage.write(
             lambda engine: session_setup.request_own_history(
@@ -340,7 +346,7 @@ class SessionDriver:
         )
         self._execute(self.session.committed(result, self._now_ms()))
         self._apply_backpressure()
-        if result is not None:
+        if result is not None:  # None if the frames did not continue the stored stream, and were not committed
             self._hooks.on_commit(self, result)
 
     def _submit_outbound(self, job: OutboundJob) -> Awaitable[Reply]:
@@ -392,6 +398,7 @@ class SessionDriver:
         def proves_its_membership(context: Context, tx: Tx) -> bool:
             return accept_introduction_untrusted(context, tx, records, site=peer, public_key=key)
 
+        # `admitted` means that the peer is already known to be a member.
         if self.link.admitted and await self._storage.transact(proves_our_retirement, peer):
             self._hooks.on_retirement_proof(self)
         elif self.link.admitted or await self._storage.transact(proves_its_membership, peer):
@@ -403,13 +410,15 @@ class SessionDriver:
 
     def _queue_notice(self, kind: str, text: str) -> None:
         """Batch notices, so that a misbehaving peer costs at most one write per second."""
-        before = self._pending_notices.get(kind)
+        before = self._pending_notices.get(kind)  # (count, latest text)
         self._pending_notices[kind] = (1 if before is None else before[0] + 1, text)
         if not self._saving_notices:
             self._saving_notices = True
             self._spawn(self._store_notices())
 
     async def _store_notices(self) -> None:
+        """Store the queued notices, pausing between writes, until none is left."""
+
         def store(notices: Mapping[str, tuple[int, str]], context: Context, _tx: Tx) -> None:
             for kind, (count, text) in notices.items():
                 context.notices.add(kind, self.peer, "", text, count)
@@ -454,6 +463,7 @@ class SessionDriver:
             self.link.close(CloseCode.PROTOCOL_ERROR, f"no hello within {HANDSHAKE_S:g} s")
 
     def _set_timer(self) -> None:
+        """Schedule the session's next timeout, if it has one, converting its time to the event loop's clock."""
         due = self.session.next_timer()
         if due is not None and not self.link.closed:
             self._timer.set(asyncio.get_running_loop().time() + max(0.0, (due - self._now_ms()) / 1000))

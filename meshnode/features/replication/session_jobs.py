@@ -38,7 +38,10 @@ def run_commit(
 
 
 def run_outbound(context: Context, peer: bytes, offered: PeerFilter, job: OutboundJob) -> Reply:
-    """Run a job of the outbound stream. If it raises CorruptStateError, reply with `stream_failed`."""
+    """Run a job of the outbound stream, and return a callback that gives the session its result.
+
+    `offered` selects what the peer wants. On CorruptStateError, the caller must reply with `stream_failed`.
+    """
     match job:
         case Advance():
             advanced = outbox.advance(

@@ -101,7 +101,7 @@ def request_from_members(
             raise NotFoundError(f"unknown table {entry.text!r}; add it first")
         if entry is not None and not context.policy.takes(entry.schema, entry.name, entry.table_class):
             raise UsageError(f"table {entry.text!r} is not replicated here: its class or the scope excludes it")
-        name = name if entry is None else entry.name
+        name = name if entry is None else entry.name  # an adopted table may replicate under a marked name
         for member in members:
             number = context.sites.number(tx, member.site)
             request = request_covering(context, tx, number, schema, name)

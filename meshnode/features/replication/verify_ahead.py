@@ -39,10 +39,10 @@ class VerifyAhead:
         """Start verifying the queued frames, and cancel verification of frames that are no longer queued."""
         before, self._pending = self._pending, {}
         for frame in queued:
-            if isinstance(frame.content, BatchFrame | Live):
+            if isinstance(frame.content, BatchFrame | Live):  # the frames that carry events
                 self._pending[frame.digest] = self._take_or_start(frame, before)
-        for gone in before.values():
-            gone.cancel()
+        for unneeded in before.values():
+            unneeded.cancel()
 
     def take(self, frames: Iterable[ReceivedFrame]) -> dict[int, PendingResults]:
         """Return the verifications for one commit by frame number, starting any that are missing."""

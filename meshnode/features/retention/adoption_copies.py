@@ -19,13 +19,20 @@ BACKUPS: Final = "before-adopt"  # the folder in the home
 
 def copies_with_row(home: Path, files: Sequence[AdoptedFile], table: str, key: Values) -> list[str]:
     """Return the copies that have a row with this key, or that cannot be searched for it."""
-    names = {table} | {own for file in files for own, shared in file.options.renamed.items() if shared == table}
+    names = {table} | {
+        name_in_file
+        for file in files
+        for name_in_file, name_in_mesh in file.options.renamed.items()
+        if name_in_mesh == table
+    }
+    # An application's file lacks the key columns that the protocol adds.
     plain_key = {column: value for column, value in key.items() if not is_internal(column)}
     copies = sorted(each for each in (home / BACKUPS).glob("*") if not each.name.endswith(("-wal", "-shm")))
     return [str(copy) for copy in copies if any(_may_hold(copy, name, plain_key) for name in names)]
 
 
 def _may_hold(copy: Path, table: str, key: Values) -> bool:
+    """Return whether a copy has the row. Any error except a missing table counts as True."""
     # Unqualified, the name of a missing column would be read as text.
     where = " AND ".join(f"t.{quote(column)} = ?" for column in key)
     select = f"SELECT 1 FROM {quote(table)} AS t WHERE {where}"  # noqa: S608

@@ -99,6 +99,7 @@ class DeletedRowExchange:
             changed = self._storage.changed.listen()
             try:
                 version = await self._storage.read(lambda tx: meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE))
+                # Members that are still sending their backlog are asked once they have finished.
                 drivers = [each for each in self._drivers() if not each.session.awaits_backlog]
                 is_retry_due = retry_at is not None and loop.time() >= retry_at
                 if drivers and ((version, drivers) != last_attempt or is_retry_due):
@@ -111,6 +112,7 @@ class DeletedRowExchange:
             await asyncio.sleep(PAUSE_S)
 
     def _drivers(self) -> list[SessionDriver]:
+        """Return the connections to the members whose release can send deleted rows."""
         return [each for each in self._open_drivers() if FEATURE_DELETED in each.offered.features]
 
     async def _wanted(self) -> list[DeletedRow]:
@@ -129,7 +131,10 @@ class DeletedRowExchange:
         return rows
 
     async def _ask(self, driver: SessionDriver, rows: Sequence[DeletedRow], asked: Collection[bytes]) -> bool:
-        """Ask a member, which passes the question on to those not `asked`. Return whether it answered for every row."""
+        """Ask a member for these rows and store its answers. Return False if a request got no answer.
+
+        The member passes the question on, except to the sites already `asked`, this node and its direct peers.
+        """
         sites = tuple(sorted({*asked, self._storage.engine.context.site, *(each.peer for each in self._drivers())}))
         todo = [row for row in rows if driver.offered.scope.contains(row.schema, row.table)]
         while todo and len(sites) <= FRONTIER_SITES:  # the most sites that a request can list
@@ -167,7 +172,7 @@ class DeletedRowExchange:
         try:
             if others := [each for each in self._drivers() if each.peer not in (driver.peer, *request.asked)]:
                 await self._ask_each(others, await self._lacking(request.rows), request.asked)
-            if driver.session.may_publish:
+            if driver.session.may_publish:  # a node that may be a copy of the device sends no events
                 answers = await self._storage.read(read)
         finally:
             self._serving -= Counter([driver])

@@ -59,6 +59,7 @@ class DeletedRows:
             entry = self._numbers.numbered(self._tx, table_no)
             state = row_states.get(self._tx, table_no, key)
             if state is not None and state.tombstone is not None:
+                # The rank of the delete both identifies it and bounds the events to ask for.
                 rows.append(DeletedRow(entry.schema, entry.name, key, state.tombstone, state.tombstone))
         return self.lacking(rows)
 
@@ -85,6 +86,7 @@ class DeletedRows:
             if table is None or not all(may_send(table.no, to_sql(each.hlc.physical)) for each in events):
                 yield LastValues()  # empty: the row is not deleted alike here, or the policy forbids sending it
                 continue
+            # An earlier answer has covered the events from `row.below` up.
             for event in (each for each in events if each.rank < row.below):
                 if size >= BATCH_BYTES or count == BATCH_EVENTS:
                     if sent:
@@ -102,7 +104,7 @@ class DeletedRows:
     def store_untrusted(self, context: Context, peer: bytes, row: DeletedRow, answer: LastValues) -> DeletedRow | None:
         """Log a member's events of a row, and record what it says about them. Return what is left to ask it for."""
         if (table := self._table(row)) is None:
-            return None
+            return None  # the table or the row's last delete has changed since the request
         checked = verify_untrusted(
             answer.events, mesh_id=context.mesh_id, keyring=context.membership, generation=context.generation
         )
@@ -125,13 +127,15 @@ class DeletedRows:
         last = self._last_events(table, row)
         before = fetched_rows.read(self._tx, row.tombstone) or FetchedRow()
         logged = (event for _, event in event_log.of_row(self._tx, table.no, row.key, annotations=True))
-        # A restored file's values may be all that is left of the row.
+        # Leave out deletes (`columns` is None) and annotations without values. An annotation with values, as from
+        # a restored file, may be all that is left of the row.
         writes = [each for each in logged if each.columns or not (each.columns is None or each.is_annotation)]
         # The values are complete if a member knows that they are, or if every member has contributed.
         whole = bool(writes) and (before.whole or (is_final and answer.whole) or sources == members)
         if whole and not before.whole:
             self._warn_if_partial(context, table, row, writes)
-        doubtful = not whole and (before.doubtful or log_grew)  # some of its writes could pass for all of them
+        # Flag a row that has gained only some of its writes, or they could be mistaken for all of them.
+        doubtful = not whole and (before.doubtful or log_grew)
         record = FetchedRow(tuple(each.rank for each in last), whole, tuple(sorted(sources)), doubtful)
         if record != before:
             fetched_rows.write(self._tx, row.tombstone, record)
@@ -143,7 +147,9 @@ class DeletedRows:
             context, tx, events, author_stream=False, scope=context.policy.scope, peer=peer, stage=Stage.HISTORY
         )
         for each, result in zip(events, results, strict=True):
-            if result.verdict is Verdict.BELOW_HORIZON:  # it is below the delete too, so it cannot feed the row
+            # An event from evicted history is normally dropped. This one predates the delete and cannot change the row,
+            # so it is safe to log directly.
+            if result.verdict is Verdict.BELOW_HORIZON:
                 position = context.counters.allocate_position()
                 site_no = context.sites.number(tx, each.event.site)
                 event_log.append(tx, [(position, site_no, table.no, event_log.APPLIED, each.event)])

@@ -32,6 +32,7 @@ def shrink(
 ) -> list[str]:
     """Trim the change feed, rewrite the file if that is worthwhile, and truncate the WAL.
 
+    A rewrite is worthwhile if the free pages or `removed_bytes` make up the fraction `min_gain` of the file.
     Return warnings instead of raising: the events are already removed, and SQLite reuses their pages in any case.
     """
     try:

@@ -74,7 +74,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
     if due is None:
         return
     try:
-        if due == erasure_store.REWRITE:
+        if due == erasure_store.REWRITE:  # otherwise an earlier attempt has left only the WAL to empty
             vacuum(context.db, context.transact)
             context.transact(lambda tx: erasure_store.record_erasure(tx, erasure_store.EMPTY_WAL))
         context.db.empty_wal(wait_ms)
@@ -188,6 +188,7 @@ def _forget_row(
 
 
 def _key_bytes(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bytes:
+    """Encode a key. Raises UsageError if it does not fit the table's primary key."""
     if not destination.resolves(key):
         named = ", ".join(column.name for column in destination.key if not is_internal(column.name))
         raise UsageError(f"a key of table {destination.text!r} must have exactly the columns {named}")
@@ -226,11 +227,11 @@ def remove_row(
     """Remove the SQL row and its state. Return whether the row was visible."""
     state, withheld_reason = row_states.load(tx, destination.no, [key_bytes]).get(key_bytes, (RowState(), None))
     # An empty state with a new tombstone makes the writer delete the SQL row.
-    fold = RowMerge(RowState())
-    fold.tombstone_moved = True
-    write = MergedRow(key_bytes, tuple([key[column.name] for column in destination.key]), fold)
+    deletion = RowMerge(RowState())
+    deletion.tombstone_moved = True
+    write = MergedRow(key_bytes, tuple([key[column.name] for column in destination.key]), deletion)
     TableWriter(tx, context.env.sqlite, destination, context.sites, context.pending.barred).write([write])
-    if write.reason is not None:
+    if write.reason is not None:  # the writer sets it if SQLite refused the delete
         raise UsageError(f"cannot delete the row from table {entry.text!r}: {withholding.describe(write.reason)}")
     row_states.remove(tx, destination.no, [key_bytes])
     return state.exists and withheld_reason is None

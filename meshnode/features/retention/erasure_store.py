@@ -85,23 +85,24 @@ def _deflated_contains(frame: bytes, key_bytes: bytes) -> bool:
 
 def remove_changes(tx: Tx, table_no: int, key_bytes: bytes) -> None:
     """Remove the row's entries from the change feed."""
-    found = tx.execute(
+    candidates = tx.execute(
         "SELECT seq, change FROM meshnode_changes WHERE table_no = ? AND instr(change, ?) > 0", (table_no, key_bytes)
     )
-    gone = [(seq,) for seq, change in found if changes.unpack(change).key_bytes == key_bytes]
-    tx.executemany("DELETE FROM meshnode_changes WHERE seq = ?", gone)
+    # `instr` also matches entries that merely contain the key's bytes.
+    of_row = [(seq,) for seq, change in candidates if changes.unpack(change).key_bytes == key_bytes]
+    tx.executemany("DELETE FROM meshnode_changes WHERE seq = ?", of_row)
 
 
 def blank_notices(tx: Tx, table: str, words: Sequence[str]) -> None:
-    """Blank the text of the table's notices, and of shared notices that contain any of `words`."""
-    found = tx.execute(
+    """Blank the text of the table's notices, and of notices about no single table that contain any of `words`."""
+    candidates = tx.execute(
         "SELECT no, kind, table_name, sample FROM meshnode_notices WHERE table_name IN (?, ?, '')",
         (table, OTHER_TABLES),
     )
-    named = [
+    updates = [
         (BLANKED, no)
-        for no, kind, name, sample in found
+        for no, kind, name, sample in candidates
         # A notice about the table itself does not normally mention a row.
         if (name == table and kind != "table-unusable") or any(word in sample for word in words)
     ]
-    tx.executemany("UPDATE meshnode_notices SET sample = ? WHERE no = ?", named)
+    tx.executemany("UPDATE meshnode_notices SET sample = ? WHERE no = ?", updates)

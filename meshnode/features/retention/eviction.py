@@ -46,8 +46,9 @@ def evict(
 ) -> Sweep:
     """Set the table's horizon and return the sweep that removes the events below it.
 
-    `warning` is recorded as a notice together with the horizon, so that a crash cannot lose it. `unconfirmed` is as
-    in `compaction`.
+    `warning` is recorded as a notice together with the horizon, so that a crash cannot lose it. `unconfirmed` is the
+    clock of the first event that some member has not confirmed. Rows that this device has deleted since then keep their
+    values, because that member may be editing them.
     """
     with context.transaction() as tx:
         entry = _require_registered(context, tx, schema, name)
@@ -68,7 +69,7 @@ def evict(
 def pending(
     context: Context, unconfirmed: Callable[[Tx, TableEntry], Hlc | None] = lambda _tx, _entry: None
 ) -> list[tuple[TableEntry, Sweep]]:
-    """Return the unfinished evictions. `unconfirmed` gives each table's argument to `evict`."""
+    """Return the unfinished evictions. `unconfirmed` finds a table's first event that some member may lack."""
     with context.transaction() as tx:
         unfinished = pending_evictions.pending(tx)
         return [

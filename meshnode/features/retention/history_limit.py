@@ -57,21 +57,21 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
     def is_cancelled() -> bool:
         return mesh.config.history_days != days
 
-    names, removed = await storage.read(row_queries.table_names), 0
-    for name in names:
+    tables, removed_bytes = await storage.read(row_queries.table_names), 0
+    for name in tables:
         read_mesh = partial(mesh.snapshot, states=mesh.peer_states)
         sweep = await maintenance.compact_table(
             storage, read_mesh, *name, before_ms=now_ms - days * DAY_MS, is_cancelled=is_cancelled
         )
         if is_cancelled():
             return False
-        removed += sweep.bytes
+        removed_bytes += sweep.bytes
     # Large values are released from events that stay, so a pass can free space without removing any.
     await maintenance.collect_blobs(storage, expired_ms=0)
     total, free = await storage.read(space_queries.usage)
-    if removed or free >= total * MIN_GAIN:
+    if removed_bytes or free >= total * MIN_GAIN:
         for warning in await storage.write(
-            lambda engine: disk_space.shrink(engine.context, names, removed, min_gain=MIN_GAIN)
+            lambda engine: disk_space.shrink(engine.context, tables, removed_bytes, min_gain=MIN_GAIN)
         ):
             maintenance.log_deferred("shrinking the database", warning)
     await storage.transact(lambda _context, tx: _save_pass(tx, days, now_ms))

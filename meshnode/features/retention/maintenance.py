@@ -88,6 +88,7 @@ async def follow_purges(
         await storage.changed.until(is_due)
         snapshot = storage.engine.context.snapshot
         try:
+            # False means that a purge is running after all, so this is tried again when it ends.
             if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
                 await send_requests()
                 send_events()
@@ -100,7 +101,11 @@ async def follow_purges(
 async def evict(
     storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], table: str, before_ms: int, *, everything: bool
 ) -> RetentionReport:
-    """Set a table's horizon, remove the events below it, and shrink the file."""
+    """Set a table's horizon, remove the events below it, and shrink the file.
+
+    With `everything`, even the events that still decide a row are removed. A restored device that has yet to catch up
+    only compacts, and sets no horizon.
+    """
     schema, name = parse_table(table)
     horizon = Hlc(before_ms, 0)
     if members := await storage.read(lambda tx: risks.members_to_fetch_from(read_mesh(tx))):
@@ -178,6 +183,7 @@ async def compact_table(
 async def _shrink(
     storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
 ) -> RetentionReport:
+    """Free the space that the sweeps of these tables left, and report it. `size_before` is in bytes on disk."""
     await collect_blobs(storage, wall_ms())
     removed = sum(each.bytes for each in sweeps)
     warnings = await storage.write(lambda engine: disk_space.shrink(engine.context, names, removed))
@@ -204,6 +210,8 @@ async def _run_eviction(storage: Storage, schema: str, name: str, sweep: Sweep) 
 
 
 async def _run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], bool] = lambda: False) -> None:
+    """Run a sweep, one transaction at a time, until it ends or is cancelled."""
+
     def step(_engine: Engine) -> bool:
         return sweep.step()
 
@@ -212,7 +220,7 @@ async def _run_sweep(storage: Storage, sweep: Sweep, is_cancelled: Callable[[], 
             pass
     finally:
         await storage.write(lambda _engine: sweep.finish())
-    if sweep.events:
+    if sweep.events:  # it may have removed values of deleted rows that are recorded as fetched
         await storage.transact(lambda _context, tx: fetched_rows.remove_outdated(tx))
 
 

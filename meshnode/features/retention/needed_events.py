@@ -95,6 +95,7 @@ class NeededByRow:
         return NeededEvents(restorable=restorable, ranks=(insert, witness))
 
     def _is_unconfirmed(self, delete: Rank) -> bool:
+        """Return whether this is one of our own deletes that some member may not have received."""
         is_own = delete[SITE_OF_RANK] == self._site
         return is_own and self._unconfirmed is not None and hlc_of_rank(delete) >= self._unconfirmed
 
@@ -121,6 +122,6 @@ class RowFilter:
         event_filter, state = self._waiting if is_waiting else self._merged
         is_head = event.rank in heads or (self._may_conflict and is_waiting)
         if event.is_annotation:  # it writes no values, so it supersedes nothing
-            return is_head or event.rank == state.upsert, set(), state
+            return is_head or event.rank == state.upsert, set(), state  # the latest upsert makes the row exist
         unneeded = event_filter.unneeded_blobs(event) if event.referring and not is_head else set()
         return event_filter.needs(event) or is_head, unneeded, state

@@ -44,6 +44,7 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
     tables |= in_watermarks & evicted
     since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
     entries = (entry for entry in TableNumbers().known(mesh.tx) if entry.text in tables)
+    # Why this device may lack the values that the reverted writes replaced, or "".
     cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, entries, since_ms)
     others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
     warnings = [_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else []
@@ -62,13 +63,16 @@ def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, a
 
 def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[bytes]:
     """Return the members that `site` vouched for after the cutoff, directly or through others."""
-    found = [each.site for each in membership.members() if each.vouched_by == site and each.vouched_at > cutoff]
-    for voucher in found:  # also visits the members that the loop appends
-        found += [each.site for each in membership.members() if each.vouched_by == voucher and each.site not in found]
-    return found
+    admitted = [each.site for each in membership.members() if each.vouched_by == site and each.vouched_at > cutoff]
+    for voucher in admitted:  # also visits the members that the loop appends
+        admitted += [
+            each.site for each in membership.members() if each.vouched_by == voucher and each.site not in admitted
+        ]
+    return admitted
 
 
 def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: list[bytes]) -> str:
+    """Warn that reverted values may be lost. `cause` is why history is missing, and `others` the remaining members."""
     names = ", ".join(site_label(mesh.membership, site) for site in others)
     outlook = f"Unless another member has kept them ({names})," if others else "No other member remains, so"
     return (
@@ -79,8 +83,9 @@ def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: 
 
 def members_to_fetch_from(mesh: MeshSnapshot) -> list[str]:
     """Return the names of the members that may have events which a restored or rebuilt store has yet to get back."""
-    if meta.read(mesh.tx, RESUMED) is None:
+    if meta.read(mesh.tx, RESUMED) is None:  # not restored or rebuilt
         return []
+    # Before the first contact, it is unknown which members are `ahead`, so all of them count.
     has_met_any = bool(history_requests.peers_that_sent(mesh.tx))
     return [
         each.name or each.short for each in peer_views(mesh) if not each.retired and (each.ahead or not has_met_any)
@@ -123,7 +128,7 @@ def _first_unconfirmed_by_author(
     schema, table = entry.schema, entry.name
     try:
         if not offered_to(mesh.tx, member, mesh.peer_states.get(member, PeerState())).scope.contains(schema, table):
-            return
+            return  # the member does not replicate this table
         delivery = PeerDelivery(mesh.tx, member)
         for author in set(authors) - {member}:
             reported = mesh.peer_watermarks[member].get((author, schema, table))

@@ -50,7 +50,10 @@ class RetentionService:
         return ForgetReport(table=text, undone=True, asked=asked)
 
     async def _erase_from_files(self) -> None:
-        """Finish an erasure in the adopted files. Their base rows leave new traces in the store."""
+        """Erase a forgotten row from the adopted files. Raises BusyError if one of them still has traces of it.
+
+        Updating a file deletes the store's copy of its row, which leaves new traces, so the store is erased again.
+        """
         reasons = await self._runtime.files.flush()
         await self._runtime.storage.write(lambda engine: erase(engine.context))
         if any(file.state.erase for file in await self._runtime.storage.read(adopted_files.read_all)):

@@ -81,7 +81,7 @@ def pin_rowids(tx: Tx) -> None:
 
 
 def unpin_one(tx: Tx) -> bool:
-    """Drop one index made by `pin_rowids`. Return False if none was left."""
+    """Drop one of the temporary indexes that keep VACUUM from renumbering rowids. Return False if none was left."""
     row = tx.execute(
         "SELECT name FROM main.sqlite_master WHERE type = 'index' AND name GLOB ? LIMIT 1", (f"{_PIN}*",)
     ).fetchone()

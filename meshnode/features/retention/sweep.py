@@ -101,7 +101,7 @@ class Sweep:
 
     def step(self) -> bool:
         """Run one small transaction. Return whether there is more to do."""
-        if self._indexed_to is not None:
+        if self._indexed_to is not None:  # still grouping the events by row
             with self._context.transaction() as tx:
                 scanned = self._index_page(tx, self._indexed_to)
             self._has_index, self._indexed_to = True, scanned
@@ -123,20 +123,21 @@ class Sweep:
         """Index a page of the table's events by row. Return the position to continue after, or None at the end."""
         if not self._has_index:
             self._row_index.create(tx)
-        found, seen = [], 0
+        batch, scanned = [], 0
         for position, data in event_log.scan(tx, self._table_no, event_log.APPLIED, after, SCAN_ROWS):
-            after, seen = position, seen + 1
-            if data is not None:
-                found.append((position, self._table_no, event_log.parse(data)))
-                if len(found) == BATCH_EVENTS:
-                    self._row_index.add(tx, found)
-                    found = []
-        self._row_index.add(tx, found)
-        return after if seen == SCAN_ROWS else None
+            after, scanned = position, scanned + 1
+            if data is not None:  # None for another table's event, or one that is not applied
+                batch.append((position, self._table_no, event_log.parse(data)))
+                if len(batch) == BATCH_EVENTS:
+                    self._row_index.add(tx, batch)
+                    batch = []
+        self._row_index.add(tx, batch)
+        return after if scanned == SCAN_ROWS else None
 
     def _sweep_batch(self, tx: Tx) -> tuple[bool, int, int]:
         """Examine the next batch. Return whether more follow, and the number and bytes of the events removed."""
-        if self._generation != self._context.generation:  # the events seen so far may have been revoked
+        # After a membership change, the events that the filters have seen may be revoked.
+        if self._generation != self._context.generation:
             self._generation = self._context.generation
             self._row_filters.clear()
         places = self._row_index.after(tx, self._place, BATCH_EVENTS)
@@ -151,7 +152,7 @@ class Sweep:
         filters = NeededByRow(tx, entry, self._context.site, conflicts, self._unconfirmed, keeps_values)
         for place in self._to_end_of_deleted_row(tx, places):
             data = event_log.read_at(tx, place.position)
-            if data is None:
+            if data is None:  # removed since it was indexed
                 continue
             event = event_log.parse(data)
             if not self._is_eligible(event, future_limit):
@@ -162,7 +163,8 @@ class Sweep:
                 state, withheld_reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 self._in_deleted_row = state.tombstone is not None
                 restorable = self._in_deleted_row and conflicts.restores((self._table_no, key))
-                heads = row_heads.get(tx, self._table_no, key)
+                heads = row_heads.get(tx, self._table_no, key)  # writes that may yet be one side of a conflict
+                # The table lacks the values if a constraint refuses the row, it waits for a blob, or it is deleted.
                 only_in_log = withheld_reason is not None or key in waiting or restorable
                 in_conflict = conflicts.events((self._table_no, key))
             if key not in self._row_filters:  # kept across transactions, because it remembers the higher events
@@ -236,9 +238,12 @@ class Sweep:
         return {each.rank for each in edits} | {each.rank for each in events if each.rank[:CLOCK_BYTES] in parents}
 
     def _is_eligible(self, event: Event, limit: Hlc) -> bool:
-        """Return whether the next event may be removed, or supersede others. Above `limit` it is future-dated."""
+        """Return whether the next event may be removed, or supersede others.
+
+        An event above `limit` is future-dated. Its row is remembered, so that the row's earlier events stay too.
+        """
         if not self._is_valid(event):
-            return False  # the events that it supersedes are needed (profile §9.4, §5.11)
+            return False  # revoked or forged, so the events that it overwrote are needed (profile §9.4, §5.11)
         if event.hlc > limit or event.key_bytes == self._future_dated_key:
             self._future_dated_key = event.key_bytes
             return False  # it may be reissued, with a date that depends on the events it replaced (profile §16)
@@ -254,18 +259,18 @@ class Sweep:
     def _remove_events(self, tx: Tx, entry: TableEntry, chosen: Mapping[int, _Removal]) -> list[_Removal]:
         """Remove the events at these positions, and return those that were removed."""
         # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
-        gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
-        if gone:
-            self._record_gaps(tx, entry, [chosen[position].gap for position in gone])
-        removed = [(chosen[position].site, chosen[position].hlc) for position in gone]
-        event_log.remove(tx, gone)
-        removed_ranges.record(tx, gone, self._why)
-        replay_bounds.record_removed(tx, self._context.site, removed)
-        clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])
-        for stream in outbound_stream.streams(tx) if gone else ():
+        positions = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
+        if positions:
+            self._record_gaps(tx, entry, [chosen[position].gap for position in positions])
+        clocks = [(chosen[position].site, chosen[position].hlc) for position in positions]
+        event_log.remove(tx, positions)
+        removed_ranges.record(tx, positions, self._why)
+        replay_bounds.record_removed(tx, self._context.site, clocks)
+        clock_bounds.note_removed(tx, [hlc for site, hlc in clocks if site == self._context.site])
+        for stream in outbound_stream.streams(tx) if positions else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
-        return [chosen[position] for position in gone]
+        return [chosen[position] for position in positions]
 
     def _record_gaps(self, tx: Tx, entry: TableEntry, gaps: Sequence[Gap]) -> None:
         """Record the periods of history that a batch of removals makes incomplete, merged into one for each reason.

@@ -75,10 +75,12 @@ class UnconfirmedContent:
         return {
             site: (number, TableFilter.now(context, tx, PeerFilter(self._scope_of(site))))
             for site, number in numbers.items()
+            # `supported_since` is 0 for such a release, and None before a member's first hello.
             if number is not None and holders.supported_since(tx, number) != 0
         }
 
     def _was_sent(self, site: bytes, position: int, event: Event) -> bool:
+        """Return whether the event at this log position may have reached the member `site`."""
         try:
             if site not in self._deliveries:
                 self._deliveries[site] = PeerDelivery(self._tx, site)
@@ -98,6 +100,7 @@ class UnconfirmedContent:
         if stored is None or stored.signed.content.blobs:
             return False
         tag = table_tag(self._context.mesh_id, self._entry.schema, self._entry.name)
+        # A group is one author's events in the table. A `held` one is not applied there yet, and proves nothing.
         groups = (group for group in stored.signed.content.groups if group.table == tag and not group.held)
         reached = {group.site: max(group.newest, group.watermark) for group in groups}
         return all(event.hlc <= reached.get(event.site, ZERO) for event in events)

@@ -20,7 +20,11 @@ DEFAULT, FILE, COMMAND_LINE = "default", "file", "command line"
 
 
 class EffectiveConfig(msgspec.Struct, frozen=True):
-    """An immutable snapshot of a running node's configuration."""
+    """An immutable snapshot of a running node's configuration.
+
+    `config` is in effect, including startup options. `loaded` is the file as last read, and `started` the file at
+    startup. Their `named` are the settings that the file sets explicitly.
+    """
 
     config: Config  # in effect
     loaded: ParsedConfig  # `config.toml` as last read
