@@ -49,7 +49,7 @@ _JOB: Final = "take back"
 
 def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Start purging these sites' revoked events. A short purge finishes in this transaction."""
-    abandon(context, tx)  # a purge that is under way starts over
+    abandon(context, tx)  # rebuilds in progress may have read these events, so they start over
     pending_purges.start(tx, sites)
     context.pending.purge = True
     for _ in range(STEPS_AT_ONCE):
@@ -132,7 +132,7 @@ class _Purge:
             assert entry.no is not None
             shapes.recompute_later(tx, entry.no, self._context.next_position)
             return False
-        # Start over if the table has changed since the last step.
+        # Start over if the table, its horizon or the membership has changed since the last step.
         if self._rebuild is None or not self._rebuild.fits(entry, destination):
             evicted_below = max(entry.horizon, gaps.former_horizon(tx, destination.no))
 

@@ -71,7 +71,7 @@ def declare_renames(context: Context, tx: Tx, spec: TableSpec) -> None:
         if name in spec.key or is_internal(name):
             raise RegistrationError(f"column {quoted(name)} identifies the rows of {spec.text!r} and cannot be renamed")
     entry = context.tables.named(tx, spec.schema, spec.name)
-    if not entry.registered:
+    if not entry.registered:  # `named` may have found the marked name of an adopted table; use the exact one
         entry = context.tables.entry(tx, spec.schema, spec.name)
     for old, new in spec.renamed.items():
         table = context.destination(tx, entry)

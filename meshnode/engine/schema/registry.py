@@ -1,4 +1,7 @@
-"""Create, check and register replicated tables, and apply their held events (profile §5, §6)."""
+"""Create, check and register replicated tables, and apply their held events (profile §5, §6).
+
+An event is *held* while its table is missing. A spec without a key registers an existing SQL table as it is.
+"""
 
 from __future__ import annotations
 
@@ -48,11 +51,11 @@ class TableSpec(msgspec.Struct, frozen=True):
 def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
     """Register a table and apply its held events. Raises RegistrationError if it cannot be replicated.
 
-    `linked` is passed to `set_class`.
+    `linked` lists the connected peers, whose sessions handle a change of the table's class themselves.
     """
     check_spec(spec)
     entry = context.tables.named(tx, spec.schema, spec.name)
-    if not entry.registered:
+    if not entry.registered:  # `named` may have found the marked name of an adopted table; use the exact one
         entry = context.tables.entry(tx, spec.schema, spec.name)
     if spec.key and not table_exists(tx, spec.text):
         tx.execute(create_sql(spec))
@@ -70,7 +73,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     if not was_registered:
         column_renames.learn_published(context, tx)
         merge_rules.learn_published(context, tx)
-    context.schema.definitions.clear()
+    context.schema.definitions.clear()  # so that it is read again, with the members' renames and rules
     ready = context.destination(tx, entry)
     assert ready is not None
     if not was_registered:
@@ -113,7 +116,7 @@ def _apply_held(context: Context, tx: Tx, entry: TableEntry, destination: Replic
         materializer = Materializer(context, tx)
         applied, unresolved = [], []
         for at, event in events:
-            if destination.takes(event):
+            if destination.takes(event):  # its key fits the table, and its author may write that row
                 materializer.add(entry, destination, event)
                 applied.append(at)
             else:
@@ -162,15 +165,15 @@ def create_sql(spec: TableSpec) -> str:
 
 def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
     """Raise RegistrationError unless the existing table matches the spec. Registration never alters a table."""
-    found = _shape((column.name, column.declared) for column in destination.key if not is_internal(column.name))
-    others = _shape((column.name, column.declared) for column in destination.columns.values())
+    key = _shape((column.name, column.declared) for column in destination.key if not is_internal(column.name))
+    columns = _shape((column.name, column.declared) for column in destination.columns.values())
     for name in sorted(spec.columns.keys() & destination.aliases.keys()):
         raise RegistrationError(
             f"column {quoted(name)} of table {spec.text!r} was renamed to {quoted(destination.aliases[name])}"
         )
-    if found != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= others:
+    if key != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= columns:
         raise RegistrationError(
-            f"table {spec.text!r} exists with other columns: key {sorted(dict(found))}, others {sorted(dict(others))}; "
+            f"table {spec.text!r} exists with other columns: key {sorted(dict(key))}, others {sorted(dict(columns))}; "
             "add it without listing columns, or change it with `meshnode table alter`"
         )
 

@@ -6,6 +6,8 @@ second fills new columns, or all columns after a primary key change, from the lo
 most rows are written once, and resends events whose keys only now resolve.
 
 Both passes can be interrupted: new events merge into the same states, and merging is idempotent.
+
+A table's *shape* is its key and column types. Its *horizon* is the clock below which events may have been evicted.
 """
 
 from __future__ import annotations
@@ -80,14 +82,14 @@ def step(context: Context, tx: Tx) -> bool:
     for entry, destination in _unfinished(context, tx):
         progress = shapes.read(tx, destination.no)[1]
         assert progress is not None
-        following: RebuildProgress | None
-        if progress.whole:
-            following = _step_rebuild(context, tx, entry, destination, progress)
-        elif progress.after is not None:
-            following = _step_rows(context, tx, entry, destination, progress)
+        next_progress: RebuildProgress | None
+        if progress.whole:  # the row states must first be recomputed from the log
+            next_progress = _step_rebuild(context, tx, entry, destination, progress)
+        elif progress.after is not None:  # the first pass is unfinished
+            next_progress = _step_rows(context, tx, entry, destination, progress)
         else:
-            following = _step_log(context, tx, entry, destination, progress)
-        shapes.write_progress(tx, destination.no, following)
+            next_progress = _step_log(context, tx, entry, destination, progress)
+        shapes.write_progress(tx, destination.no, next_progress)
         context.pending.schema_update = True
         return True
     context.pending.schema_update = False
@@ -119,6 +121,7 @@ def _schedule_update(
         return
     to_refill = [] if stored is None else shapes.changed_columns(stored, shape)  # None for all
     shapes.forget_ignored(tx, destination.no, to_refill)
+    # Keep what a pending update still needs: recomputing the row states, or replaying all columns.
     whole, replay = (progress.whole, progress.replay) if progress is not None else (False, False)
     if stored is not None and (new_aliases := dict(set(shape.aliases) - set(stored.aliases))):
         shapes.forget_ignored(tx, destination.no, list(new_aliases))
@@ -141,7 +144,7 @@ def _step_rebuild(
     if rebuild.step(tx):
         return progress._replace(after=rebuild.after)
     del context.pending.jobs[_REBUILD_JOB]
-    return progress._replace(after=b"", whole=False)
+    return progress._replace(after=b"", whole=False)  # the first pass follows
 
 
 # --- First pass: row states
@@ -155,20 +158,20 @@ def _step_rows(
     page = row_states.page(tx, destination.no, progress.after, BATCH_EVENTS)
     rematerializer = Rematerializer(context, tx, entry, destination)
     updates, obsolete = [], []
-    for key_bytes, state, reason in page:
+    for key_bytes, state, withheld_reason in page:
         key = key_values(destination, key_bytes)
         if key is None:
             obsolete.append(key_bytes)
             continue
-        lost = reason is None and state.exists and rematerializer.shown(key) is None
-        after = _surviving_state(context, entry, destination, state, progress.names, lost=lost)
-        partial = lost and after != state and entry.horizon > ZERO
+        is_missing = withheld_reason is None and state.exists and rematerializer.shown(key) is None
+        after = _surviving_state(context, entry, destination, state, progress.names, lost=is_missing)
+        partial = is_missing and after != state and entry.horizon > ZERO
         if partial:
             named = key_text(cbor.decode_untrusted(key_bytes))
             sample = f"row {named} was restored without values before the horizon {clock_text(entry.horizon)}"
             context.record_notice(tx, "partial", None, sample, table=entry.text)
-        if reason is None or after != state:  # withheld rows were retried when the change was detected
-            updates.append(RowUpdate(key_bytes, key, state, reason, after, partial=partial))
+        if withheld_reason is None or after != state:  # withheld rows were retried when the change was detected
+            updates.append(RowUpdate(key_bytes, key, state, withheld_reason, after, partial=partial))
     rematerializer.write(updates)
     row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (profile §5)
     if len(page) == BATCH_EVENTS:
@@ -223,7 +226,8 @@ def _step_log(
     for each in found:
         event = event_log.parse(each.event)
         if event.hlc < entry.horizon or not destination.takes(event):
-            continue
+            continue  # frozen history, or a key that does not fit the table
+        # An annotation carries a conflict's losing values, under marked column names.
         cells = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
         if names is None or not names.isdisjoint(destination.accepted(cells)):
             materializer.add(entry, destination, event)

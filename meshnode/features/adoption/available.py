@@ -25,7 +25,7 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
         files = _members_files(mesh)
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
         return []
-    own = {
+    adopted_here = {
         table_text(file.options.schema, file.options.renamed.get(name, name))
         for file in adopted_files.read_all(mesh.tx)
         for name in file.options.tables
@@ -33,28 +33,35 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
     databases: list[AvailableDatabaseView] = []
     for (site, _), definitions in files.items():
         tables = {table_text(each.schema, each.table) for each in definitions}
-        same = [each for each in databases if not tables.isdisjoint(each.tables)]
+        overlapping = [each for each in databases if not tables.isdisjoint(each.tables)]
         merged = AvailableDatabaseView(
-            tables=sorted(tables.union(*(each.tables for each in same))),
-            devices=sorted({mesh.name_of(site)}.union(*(each.devices for each in same))),
+            tables=sorted(tables.union(*(each.tables for each in overlapping))),
+            devices=sorted({mesh.name_of(site)}.union(*(each.devices for each in overlapping))),
             schema=definitions[0].schema,
-            profile=max([_profile_name(definitions), *(each.profile for each in same)]),
+            # Any name beats the empty one.
+            profile=max([_profile_name(definitions), *(each.profile for each in overlapping)]),
         )
-        databases = [*(each for each in databases if each not in same), merged]
-    return sorted((each for each in databases if own.isdisjoint(each.tables)), key=lambda each: each.tables)
+        databases = [*(each for each in databases if each not in overlapping), merged]
+    return sorted((each for each in databases if adopted_here.isdisjoint(each.tables)), key=lambda each: each.tables)
 
 
 def _members_files(mesh: MeshSnapshot) -> Mapping[tuple[bytes, int], Sequence[TableDefinition]]:
-    """Return the tables in this device's scope, by active member and file number."""
+    """Return the tables of other active members' adopted files, by member and file number, within our scope."""
     active = {member.site for member in mesh.others() if member.cutoff is None}
     files: dict[tuple[bytes, int], list[TableDefinition]] = {}
-    for site, each in schema_records.definitions(mesh.tx):
-        if site in active and each.file and not each.removed and mesh.policy.scope.contains(each.schema, each.table):
-            files.setdefault((site, each.file.file), []).append(each)
+    for site, definition in schema_records.definitions(mesh.tx):
+        if (
+            site in active
+            and definition.file
+            and not definition.removed
+            and mesh.policy.scope.contains(definition.schema, definition.table)
+        ):
+            files.setdefault((site, definition.file.file), []).append(definition)
     return files
 
 
 def _profile_name(definitions: Sequence[TableDefinition]) -> str:
+    """Return the name of a file's profile, which one of its definitions carries, or an empty string."""
     text = next((each.file.profile.json for each in definitions if each.file and each.file.profile), "{}")
     try:
         return msgspec.json.decode(text, type=_NamedProfile).name[:KEY_CHARACTERS]

@@ -104,7 +104,10 @@ def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
 def set_problem(
     tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
 ) -> None:
-    """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept."""
+    """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept.
+
+    `awaits_repair` says that an automatic repair of the row has been postponed.
+    """
     conflict_id = None if detail is None else _id(tx, row, detail.kind, detail.rival)
     known = {each.id: each for each in _select(tx, "table_no = ? AND key = ? AND active", *row)}
     for each in known.values():
@@ -121,7 +124,10 @@ def set_problem(
 
 
 def _update_problem(tx: Tx, before: FileConflict, detail: Detail, now_ms: int, status: Status, active: int) -> None:
-    """Update the conflict of a row that stays hidden for the same reason. Only `_save` notifies subscribers."""
+    """Update the conflict of a row that stays hidden for the same reason. Only `_save` notifies subscribers.
+
+    `detail.first` is the hidden row, and `detail.clashing` names the unique columns that it shares with another.
+    """
     conflict_id, row = before.id, before.row
     was_resolved = before.status is Status.RESOLVED
     if status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
@@ -179,15 +185,19 @@ def repeated_by(tx: Tx, conflict: FileConflict) -> frozenset[bytes]:
     if conflict.detail.kind != _INCOMPLETE or not conflict.active:
         return frozenset()
     # An edit is a duplicate only if it outlived the delete, and the file's conflict shows all its values.
-    state, found = row_states.get(tx, *conflict.row), set()
-    listed = {name: value for name, value in conflict.detail.first.value.items() if state and name in state.columns}
+    state, duplicates = row_states.get(tx, *conflict.row), set()
+    shown_values = {
+        name: value for name, value in conflict.detail.first.value.items() if state and name in state.columns
+    }
     for each in conflict_store.derived(tx, *conflict.row):
         write, delete = (each.ours, each.theirs) if each.ours.is_write else (each.theirs, each.ours)
         if each.column is None and each.status is Status.OPEN and write.rank > delete.rank:
             cells = lookup_side(tx, SiteNumbers(), write, None).value
-            if isinstance(cells, dict) and all(same_value(value, listed.get(name)) for name, value in cells.items()):
-                found.add(each.id)
-    return frozenset(found)
+            if isinstance(cells, dict) and all(
+                same_value(value, shown_values.get(name)) for name, value in cells.items()
+            ):
+                duplicates.add(each.id)
+    return frozenset(duplicates)
 
 
 def all_repeated(tx: Tx) -> frozenset[bytes]:
@@ -279,9 +289,15 @@ def _select(tx: Tx, where: str, *values: Any) -> list[FileConflict]:
     try:
         return [
             FileConflict(
-                each, (no, key), Status(status), bool(active), change, ms, msgspec.msgpack.decode(detail, type=Detail)
+                conflict_id,
+                (table_no, key),
+                Status(status),
+                bool(active),
+                change,
+                recorded_ms,
+                msgspec.msgpack.decode(detail, type=Detail),
             )
-            for each, no, key, status, active, change, ms, detail in rows
+            for conflict_id, table_no, key, status, active, change, recorded_ms, detail in rows
         ]
     except (msgspec.DecodeError, ValueError, TypeError) as error:
         raise CorruptStateError(f"a conflict in the database cannot be read: {error}; {REPAIR_ADVICE}") from error

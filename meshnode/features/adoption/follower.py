@@ -75,7 +75,7 @@ class LoopHost:
             raise
 
     def transact(self, job: Callable[[Context, Tx], T]) -> T:
-        """Run a job in the store. `store_version` ignores its changes, or each round would cause another."""
+        """Run a job in the store. Count its changes as this file's own, or each round would wake another."""
 
         def run(context: Context, tx: Tx) -> tuple[T, bool]:
             was_touched = tx.files_touched
@@ -141,7 +141,7 @@ class Follower:
             self._synced_version = None
             work = partial(self.copy.step, store_unchanged=version == synced_version and not thorough)
             step = Step() if self._closed else await self.host.run(work)
-            self._synced_version = version if step == Step() else None
+            self._synced_version = version if step == Step() else None  # an empty result: no work or problem is left
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step
@@ -164,6 +164,7 @@ class Follower:
         return None if left is None else left + _CLOCK_TICK_S
 
     async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
+        """Run rounds until none has more to do at once, or until the deadline. Return the last result."""
         while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
             pass
         return step
@@ -199,18 +200,18 @@ class Follower:
         is_only_write = False  # the file has been written once since it was last quiet
         while True:
             seen = self._observe(watch)
-            signed = self.copy.signed
+            signed_before = self.copy.signed
             begun = time.monotonic()
             step = await self.step(thorough=thorough)
             took_s = time.monotonic() - begun
-            if step.wait is Wait.CLOSE:  # no write can end this, and closing a file does not change it
+            if step.wait is Wait.CLOSE:  # the application must close the file first, which causes no file event
                 await asyncio.sleep(self._quiet_in_s() or CAPTURE_RETRY_S)
                 continue
             if step.more or step.retry:  # give the application the lock, and the writer its other jobs
                 await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
             if step.more:
                 continue
-            found_the_write = is_only_write and self.copy.signed != signed
+            found_the_write = is_only_write and self.copy.signed != signed_before
             if found_the_write and not step.retry and self._observe(watch) == seen:
                 polls = max(polls, _QUICK_POLLS)  # no other commit is on its way, so skip the short intervals
             poll_s = self._next_poll_s(watch, step, polls)
@@ -223,7 +224,10 @@ class Follower:
                 thorough = poll_s >= _POLLS_S[-1]
 
     def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
-        """Return the time until the next round, after `polls` rounds without a change."""
+        """Return the time until the next round, after `polls` rounds without a change.
+
+        `step.retry` says that the last round left work that time alone may unblock.
+        """
         if self.copy.session.access.is_alone:  # the application had closed the file, so no commit is on its way
             return CAPTURE_RETRY_S if step.retry else _IDLE_S
         uncertain = watch.has_wal() or step.retry  # in a WAL, a commit can become visible without a file event

@@ -15,6 +15,9 @@ adoption therefore continues by itself.
 
 The user's `--existing` overrides the last column. The *mark* is a random `PRAGMA schema_version`, by which a released
 file is recognized.
+
+A *local* table does not sync. A table's existing rows are *matched* once they have been paired with the mesh's. A
+*binding* links a table of the file to its table in the store.
 """
 
 from __future__ import annotations
@@ -181,12 +184,14 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if request.profile is not None:
             _check_tokens(tables, entries)
         state = active.state if active else FileState(pristine=not setup.has_traces(file.catalog))
-        if added or not tables:
+        if added or not tables:  # an empty file gets its tables later
             _expect_matching(context, tx, state, path, [entries[name] for name in added])
         if active is None:
             _note_origin(state, known, file, context.mesh_id)
         _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
         state.local = local
+        # A marked replicated name means that the key has a token, which tells apart rows with the same automatic id.
+        # Such a table takes ids from this device's blocks, unless the profile renumbers them.
         keyed = (table for table in tables if entries[table.name].name != plain_name(entries[table.name].name))
         numbered = [table for table in keyed if table.rowid_key and not table.has_moving_key]
         return Proposal(
@@ -237,12 +242,16 @@ def _expect_matching(context: Context, tx: Tx, state: FileState, path: Path, add
     if state.existing not in (Existing.NEW, Existing.UNIDENTIFIED):  # those two describe the whole file
         state.existing = Existing.ASK
     state.modified_ms = app_file.modified_ms(path)
-    state.awaits_peer |= _may_be_behind(context, tx, added)
+    state.awaits_peer |= _may_be_behind(context, tx, added)  # sign no rows until the store has caught up
 
 
 def _read_file(
     path: Path, options: FileOptions, request: Request, known: AdoptedFile | None, *, is_store: bool
 ) -> _FileFacts:
+    """Read all that `propose` needs from one snapshot of the file.
+
+    `known` is an earlier adoption at this path. `is_store` says that the file is the node's own database.
+    """
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
         catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
         setup.check_names_free(catalog)
@@ -250,13 +259,14 @@ def _read_file(
         choice = table_choice.choose(db, path, options, request.tables, request.local)
         table_choice.check_references(db, choice, request.references or {})
         warnings = [_MERGE_WARNING] if request.existing == Existing.MERGE else []
-        if request.existing == Existing.NEW:
+        if request.existing == Existing.NEW:  # the mesh's rows will replace the file's
             warnings = table_choice.replace_warnings(db, choice, options)
         with_rows = {table.name for table in choice.tables if app_file.has_rows(db, table)}
         return _FileFacts(
             catalog=catalog,
             journal=setup.journal_mode(db),
             choice=choice,
+            # An unused file's initial rows do not count.
             with_rows=set() if fit.is_new(db, options.profile) else with_rows,
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
@@ -302,6 +312,7 @@ def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
             checksum = setup.schema_checksum(app_file.read_catalog(db), options.created)
             tables, mark = ([], 0) if file is None else host.transact(partial(job, checksum=checksum))
             was_adopted = app_file.read_stamp(db) is not None
+            # Drop the tables that `table add` created, unless this is no longer the adopted file.
             for name in options.created if was_adopted else ():
                 db.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
             setup.uninstall(db)
@@ -322,11 +333,13 @@ def _released_state(context: Context, tx: Tx, file: AdoptedFile, checksum: int) 
     hidden = frozenset(islice(_hidden_rows(tx, file.no), _MOST_HIDDEN))
     is_behind = bool(file.state.waiting) or pending_rows.exist(tx, file.no) or len(hidden) == _MOST_HIDDEN
     state.released_position = 0 if is_behind else context.next_position
+    # From now on, writes to these tables are not captured.
     state.gap = CaptureGap([*file.options.tables], now_ms, now_ms, state.released_position or None, hidden)
     return state
 
 
 def _hidden_rows(tx: Tx, file_no: int) -> Iterator[RowId]:
+    """Yield the store's rows that a conflict keeps out of this file."""
     tables = bindings.read_bindings(tx, file_no)
     for row in file_conflicts.active_rows(tx):
         if row[0] in tables and (base := base_rows.get(tx, row)) and base.hidden:
@@ -334,7 +347,10 @@ def _hidden_rows(tx: Tx, file_no: int) -> Iterator[RowId]:
 
 
 def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None:
-    """Stop showing a table, but keep the conflicts that may have the only copy of a value."""
+    """Detach a table from its file, but keep the conflicts that may have the only copy of a value.
+
+    With `unregister`, the table also stops replicating on this device.
+    """
     conflicts = file_conflicts.page(tx, table_no=table_no, everything=True, limit=-1)
     bindings.unbind(context, tx, table_no, unregister=unregister)
     for each in reversed(conflicts):
@@ -345,7 +361,7 @@ def stop_showing(context: Context, tx: Tx, table_no: int, *, unregister: bool) -
 def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOptions:
     """Return the file's options with the request applied, except for its tables. Raises UsageError."""
     if request.schema is not None:
-        parse_table(f"{request.schema}.table")
+        parse_table(f"{request.schema}.table")  # validates the schema's name
         if not is_new and request.schema != before.schema:
             raise UsageError(f"the file is adopted under the schema {before.schema!r}: release it to change that")
     if request.id_block is not None and not SMALLEST_ID_BLOCK <= request.id_block <= ID_BLOCK:
@@ -362,13 +378,17 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
 
 
 def _with_tables(options: FileOptions, request: Request, names: Sequence[str], local: Mapping[str, str]) -> FileOptions:
-    """Add the chosen tables. If none was named, the choices also hold for the tables that the application adds."""
+    """Add the chosen tables. If none was named, the choices also hold for the tables that the application adds.
+
+    `names` are the tables that sync, and `local` has the reason for each other one. The choices are stored in `flags`,
+    this device's overrides of the profile.
+    """
     is_local = options.profile.is_local
     left_out = {name for name, reason in local.items() if reason == schema.NOT_CHOSEN}
     left_out.update(name for name in request.local if name not in local)  # another device's file has it
     flags = options.flags.with_tables(sorted(left_out - set(names)), local=True)
     flags = flags.with_tables(filter(is_local, names), local=False)
-    if request.own_numbers:
+    if request.own_numbers:  # the application's ids mean the same row on every device
         flags = flags.with_tables((name for name in names if name not in options.tables), ids=Ids.OWN)
     if request.own_numbers and not request.tables:
         flags = overlay(flags, Profile(tables={ANY: TableProfile(ids=Ids.OWN)}))
@@ -393,9 +413,12 @@ def _matched_tables(tx: Tx, file: AdoptedFile | None) -> set[str]:
 
 
 def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[str, str]) -> None:
-    """Raise UsageError unless every table that syncs can go on with the new options, or is meant to stop."""
+    """Raise UsageError unless every table that syncs can go on with the new options, or is meant to stop.
+
+    `local` has the tables that would not sync under `after`, with reasons.
+    """
     reason = changes.refusal(file.options, after, bindings.read_bindings(tx, file.no).values())
-    if file.options.chosen != after.chosen:
+    if file.options.chosen != after.chosen:  # the profile has changed
         stopped = (name for name in after.tables if name in local and name not in file.state.local)
         reason = reason or next((f"table {name!r} would stop syncing, because {local[name]}" for name in stopped), "")
     if reason:
@@ -405,7 +428,8 @@ def _check_change(tx: Tx, file: AdoptedFile, after: FileOptions, local: Mapping[
 def _check_tokens(tables: Sequence[AppTable], entries: Mapping[str, TableEntry]) -> None:
     """Raise UsageError if a profile renumbers the key of a table that already syncs without birth tokens.
 
-    Two devices' rows with the same number would become one row before either could be renumbered.
+    A *birth token* tells apart two devices' rows with the same number. Without it, they would become one row before
+    either could be renumbered. A table that has tokens replicates under a marked name instead of its plain one.
     """
     for table in tables:
         if table.has_moving_key and entries[table.name].name == plain_name(entries[table.name].name):
@@ -432,7 +456,10 @@ def _check_clashes(
     tables: Sequence[AppTable],
     local: Mapping[str, str],
 ) -> None:
-    """Raise RegistrationError if the node or another file already uses the name of one of the file's tables."""
+    """Raise RegistrationError if the node or another file already uses the name of one of the file's tables.
+
+    `local` has the file's unsynced tables if it is to be the *primary* file, which also shows the node's own tables.
+    """
     clashes = {table.name: bindings.clash(context, tx, file_no, options, table) for table in tables}
     for name in local:  # the primary file would show the node's table under that name
         entry = context.tables.entry(tx, "main", name)
@@ -460,6 +487,7 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
     """Return whether other devices may have newer rows: this one joined the mesh, or has seen their events."""
     members = sorted(context.membership.members(), key=lambda member: (member.admitted_at, member.site))
     held = {no for (no,) in tx.execute("SELECT table_no FROM meshnode_held")}
+    # Events are waiting for the table, or the store has created it from another member's file.
     is_shared = any(
         each.no in held or (each.no not in context.adopted and bindings.is_copy(tx, each)) for each in entries
     )
@@ -468,7 +496,7 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
 
 def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFacts, mesh_id: bytes) -> None:
     """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
-    if mesh_id in (file.store_mesh, file.stamp_mesh):
+    if mesh_id in (file.store_mesh, file.stamp_mesh):  # it contains an old store of this mesh, or was adopted in it
         state.existing, state.awaits_peer = Existing.COPY, True
         state.was_ahead = file.stamp_mesh == mesh_id  # it has synced elsewhere, and may have rows that we lack
     elif released is not None and file.has_mark:
@@ -481,33 +509,38 @@ def _note_origin(state: FileState, released: AdoptedFile | None, file: _FileFact
 
 def _record_answers(state: FileState, request: Request, *, has_unmatched: bool) -> None:
     """Record the user's answers. One about existing rows must not linger until the application adds a table."""
-    state.missing = request.missing or state.missing
+    state.missing = request.missing or state.missing  # whether to delete or restore rows that a table rebuild left out
     if state.question is Question.TABLE:  # `--table` then says that two devices' tables with one name are the same
         state.same_tables = [*state.same_tables, *request.tables]
     if request.existing is not None and has_unmatched:
         state.existing, state.existing_if_used, state.was_ahead = request.existing, None, False
-        state.pristine &= request.existing != Existing.EDITED  # it may have rows from after the first adoption
+        state.pristine &= request.existing != Existing.EDITED  # an edited file has been adopted before
 
 
 def _describe_changes(
     file: _FileFacts, options: FileOptions, tables: Sequence[AppTable], numbered: Sequence[AppTable]
 ) -> list[str]:
-    """Describe to the user what adoption will change in the file."""
+    """Describe to the user what adoption will change in the file.
+
+    `numbered` has the tables whose new ids will come from this device's blocks.
+    """
     catalog, profile = file.catalog, options.profile
     unwatched = [table for table in tables if not setup.is_watched(catalog, table)]
-    lacking = [table.name for table in numbered if setup.lacks_autoincrement(table)]
+    no_autoincrement = [table.name for table in numbered if setup.lacks_autoincrement(table)]
     renumbered = [table for table in numbered if table in unwatched]
-    loose = [table.name for table in unwatched if table.has_loose_key]
+    unindexed = [table.name for table in unwatched if table.has_loose_key]
     recorded = {root for table in tables for root in table.paths.roots.values()}
     named = {root for table in tables for root in profile.table(table.name).paths.values()}
-    folders = [each for name, each in options.roots.items() if name in named and Root.at(name, each) not in recorded]
+    new_folders = [
+        each for name, each in options.roots.items() if name in named and Root.at(name, each) not in recorded
+    ]
     possible = {
         "switch to WAL mode": file.journal != "wal" and profile.access is Access.LIVE,
         f"add the tables {app_file.NOTES} and {app_file.POSITION}": ("table", app_file.NOTES) not in catalog,
         f"add capture triggers to {pluralize(len(unwatched), 'table')}": unwatched,
-        f"add AUTOINCREMENT to {', '.join(lacking)}": lacking,
+        f"add AUTOINCREMENT to {', '.join(no_autoincrement)}": no_autoincrement,
         f"take new ids from this device's blocks in {pluralize(len(renumbered), 'table')}": renumbered,
-        f"add an index on the key of {', '.join(loose)}": loose,
-        f"keep paths under {', '.join(folders)}, and record that in the view {roots.VIEW}": folders,
+        f"add an index on the key of {', '.join(unindexed)}": unindexed,
+        f"keep paths under {', '.join(new_folders)}, and record that in the view {roots.VIEW}": new_folders,
     }
     return [text for text, applies in possible.items() if applies]

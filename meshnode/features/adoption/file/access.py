@@ -40,7 +40,10 @@ class InUseError(BusyError):
 
 @contextmanager
 def open_if_closed(path: Path, lease_s: float) -> Iterator[sqlite3.Connection]:
-    """Open a file that no other connection has open. Otherwise raise InUseError, without having taken a lock."""
+    """Open a file that no other connection has open. Otherwise raise InUseError, without having taken a lock.
+
+    On Linux, a file lease then delays other programs that open it, for at most `lease_s`.
+    """
     if file_use.is_open(path):
         raise InUseError
     with app_file.open_file(path) as db, file_use.lease(path, lease_s) as is_alone:
@@ -50,7 +53,7 @@ def open_if_closed(path: Path, lease_s: float) -> Iterator[sqlite3.Connection]:
 
 
 def must_be_closed(file: AdoptedFile) -> bool:
-    """Return whether a file may be used only while it is closed, as far as the store knows."""
+    """Return whether the file's profile allows use only while it is closed, or its sync is waiting for that."""
     return file.options.profile.access is Access.WHEN_CLOSED or file.state.wait is Wait.CLOSE
 
 
@@ -77,7 +80,7 @@ class FileAccess:
         return None if self._is_open else max(0.0, self._since + self._timing.quiet_s - time.monotonic())
 
     def open(self, access: Access) -> AbstractContextManager[sqlite3.Connection]:
-        """Open the file for a round. Raises InUseError."""
+        """Open the file for one sync round. `LIVE` access may share it with the application. Raises InUseError."""
         # An exclusive lock makes even a `LIVE` file wait until it is closed. Check now and then whether that has ended.
         if access is Access.LIVE and self._is_open and time.monotonic() >= self._since + self._timing.quiet_s:
             self._check_still_exclusive()
@@ -112,6 +115,7 @@ class FileAccess:
 
     def _observe(self, *, is_open: bool) -> None:
         """Restart the quiet period if the file was opened or closed, or was written between two looks."""
+        # The stamp changes with every write to the file. It is None before the first look.
         was_written = not is_open and self._stamp not in (None, database_stamp(self._path))
         if was_written or is_open != self._is_open:
             self._is_open, self._since = is_open, time.monotonic()

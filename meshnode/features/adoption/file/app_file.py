@@ -73,7 +73,7 @@ def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection
     """
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
-    end_lease()
+    end_lease()  # or this thread would wait for its own file lease
     try:
         with closing(sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=busy_s, isolation_level=None)) as db:
             db.text_factory = read_text
@@ -99,7 +99,7 @@ def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None
     db.execute("BEGIN IMMEDIATE" if write else "BEGIN")
     try:
         yield
-        if db.in_transaction:
+        if db.in_transaction:  # the block or a trigger may have rolled back
             db.execute("COMMIT")
     finally:
         db.rollback()
@@ -121,15 +121,18 @@ def schema_version(db: sqlite3.Connection) -> int:
 
 
 def wait_until_quiet(db: sqlite3.Connection, pause: Callable[[float], None], quiet_s: float = QUIET_S) -> None:
-    """Wait until nothing has been committed for `quiet_s`, but not for long after the last schema change."""
-    seen, same_data_s, same_schema_s = None, 0.0, 0.0
+    """Wait until nothing has been committed for `quiet_s`, sleeping with `pause`.
+
+    A busy application may never stop writing, so it is also enough if the schema has not changed for somewhat longer.
+    """
+    previous, same_data_s, same_schema_s = None, 0.0, 0.0
     while True:
-        now = (schema_version(db), db.execute("PRAGMA main.data_version").fetchall())
-        same_data_s = same_data_s + QUIET_S if now == seen else 0.0
-        same_schema_s = same_schema_s + QUIET_S if seen is not None and now[0] == seen[0] else 0.0
+        versions = (schema_version(db), db.execute("PRAGMA main.data_version").fetchall())
+        same_data_s = same_data_s + QUIET_S if versions == previous else 0.0
+        same_schema_s = same_schema_s + QUIET_S if previous is not None and versions[0] == previous[0] else 0.0
         if same_data_s >= quiet_s or same_schema_s >= quiet_s + _BUSY_APP_S:
             return
-        seen = now
+        previous = versions
         pause(QUIET_S)
 
 
@@ -141,6 +144,7 @@ def needs_application_code(error: sqlite3.OperationalError) -> bool:
 def is_damaged(db: sqlite3.Connection) -> bool:
     """Return whether the file's structure is broken. Rows that break the application's constraints do not count."""
     try:
+        # SQLite starts a report of structural damage with "*** in database".
         return any(str(line).startswith("***") for (line,) in db.execute("PRAGMA main.quick_check(1)").fetchall())
     except sqlite3.OperationalError as error:
         if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
@@ -213,7 +217,7 @@ def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
     """Return whether one statement has updated several rows since this note, or several statements many."""
     sql = f"SELECT tbl, at FROM meshnode_notes WHERE seq > ? AND kind = {WRITTEN} LIMIT {_BULK_NOTES}"  # noqa: S608
     updates = db.execute(sql, (after,)).fetchall()
-    return len(updates) == _BULK_NOTES or len(set(updates)) < len(updates)
+    return len(updates) == _BULK_NOTES or len(set(updates)) < len(updates)  # the notes of one statement share a time
 
 
 def largest_update(db: sqlite3.Connection, table: AppTable, after: int) -> tuple[int, bool]:
@@ -253,8 +257,8 @@ def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[
     for written, inserted, deleted, seq, first, *values in found:
         times = inserted and note_ms(inserted), deleted and note_ms(deleted)
         note = Note(note_ms(written), *times, seq, note_ms(first))
-        noted = table.key_in_mesh(values)
-        yield FileRow(noted, read_row(db, table, noted), note)
+        row_key = table.key_in_mesh(values)
+        yield FileRow(row_key, read_row(db, table, row_key), note)
 
 
 def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms: int) -> None:

@@ -1,5 +1,7 @@
 """Give the connection that writes a checkout its own version of the file's schema.
 
+A *checkout* writes other devices' changes to the file. *Local* tables and columns are those that do not sync.
+
 A checkout repeats what an application has already done on another device. There, the triggers' writes to synced tables
 were captured, their checks passed, and the tables' ON CONFLICT clauses had their effect. None of that may happen again.
 The triggers' writes to local columns and to other tables, such as a full-text index, must happen on every device.
@@ -59,7 +61,11 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
 
 
 def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tuple[list[_Copy], dict[str, str]]:
-    """Return the triggers that have an effect on local data, and the reasons for those that cannot be read."""
+    """Return the triggers that have an effect on local data, and the reasons for those that cannot be read.
+
+    In the copies, RAISE(IGNORE) and RAISE(FAIL) still stop later triggers, but never the write of a synced row. Steps
+    that only validate are dropped, since they passed on the other device.
+    """
     copies, failed = [], {}
     for rowid, name, sql in db.execute("SELECT rowid, name, sql FROM main.sqlite_master WHERE type = 'trigger'"):
         if is_capture_trigger(name):
@@ -70,19 +76,19 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
         trigger = sql_text.split_trigger(sql)
         can_stop = trigger.is_after or trigger.table not in synced  # stopping earlier would skip the row itself
         steps, writes = [], False
-        for written, step in trigger.steps:
+        for written_table, step in trigger.steps:
             # Keep the steps that write local data, and those that can stop the triggers which follow.
-            if written is not None and (local := _local_part(step, synced.get(written))):
+            if written_table is not None and (local := _local_part(step, synced.get(written_table))):
                 steps.append(sql_text.replace_raises(local, _STOP if can_stop else _CONTINUE))
                 writes = True
-            elif written is None and can_stop and sql_text.raises(step) & _STOP.keys():
+            elif written_table is None and can_stop and sql_text.raises(step) & _STOP.keys():
                 steps.append(sql_text.replace_raises(step, _STOP | _PASS))
         if steps:
             sql = f"CREATE TRIGGER {trigger.header} {'; '.join(steps)}; END"
             copies.append(_Copy(rowid, name, trigger.table, sql, writes))
     # On a synced table, a trigger that only stops others is needless unless one of those writes.
-    active = {each.table for each in copies if each.writes or each.table not in synced}
-    return [each for each in copies if each.table in active], failed
+    tables_to_keep = {each.table for each in copies if each.writes or each.table not in synced}
+    return [each for each in copies if each.table in tables_to_keep], failed
 
 
 def _local_part(step: str, synced: AppTable | None) -> str | None:
@@ -106,7 +112,7 @@ def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iter
         db.execute("PRAGMA writable_schema = RESET")
         db.execute("SELECT 1 FROM meshnode_position").fetchall()  # makes SQLite parse the edited schema
     finally:
-        if db.in_transaction:
+        if db.in_transaction:  # an error may have rolled back already
             db.execute("ROLLBACK TO meshnode_schema")
             db.execute("RELEASE meshnode_schema")
     db.execute("PRAGMA ignore_check_constraints = ON")  # already evaluated, and may need the application's functions

@@ -32,14 +32,17 @@ def declared(db: sqlite3.Connection, table: str) -> list[ForeignKey]:
     keys = []
     for (_, parent, *actions), parts in groupby(rows, lambda row: tuple(row[:4])):
         columns, targets = zip(*(row[4:] for row in parts), strict=True)
-        targets = () if None in targets else targets
+        targets = () if None in targets else targets  # no columns named: the parent's primary key
         if all(isinstance(name, str) for name in (parent, *columns, *targets)):
             keys.append(ForeignKey(table, columns, parent, targets, *actions))
     return keys
 
 
 def of_table(db: sqlite3.Connection, table: str, profile: Profile) -> list[ForeignKey]:
-    """Return the declared foreign keys and then the stated ones, whose columns this version of the table may lack."""
+    """Return the declared foreign keys that the profile does not contradict, and then those that it states.
+
+    This version of the table may lack a stated column. An *alternative* is one of several parents for one column.
+    """
     section = profile.table(table)
     stated = [
         ForeignKey(table, (column,), parent, is_alternative=section.references[column] != parent)

@@ -43,13 +43,16 @@ def slot_of(membership: Membership, site: bytes) -> int:
     The first choice comes from the site id, so that members who join unaware of each other rarely clash.
     """
     taken: set[int] = set()
+    # Retired members choose last, so that they displace no active one.
     for member in sorted(membership.members(), key=lambda each: (each.cutoff is not None, each.admitted_at, each.site)):
-        first = member.site[0] if taken else 0
-        slot = next((each % SLOTS for each in range(first, first + SLOTS) if each % SLOTS not in taken), first)
+        preferred = member.site[0] if taken else 0
+        slot = next(
+            (each % SLOTS for each in range(preferred, preferred + SLOTS) if each % SLOTS not in taken), preferred
+        )
         if member.site == site:
             return slot
         taken.add(slot)
-    return site[0]
+    return site[0]  # not a member
 
 
 def largest_id(db: sqlite3.Connection, table: AppTable) -> int:
@@ -66,11 +69,11 @@ def can_number(largest: int) -> bool:
 
 def has_overflowed(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) -> bool:
     """Return whether the application has counted its way out of this device's block."""
-    following = largest_id(db, table) + 1
-    if blocks.owns(following) or not can_number(following):
+    next_id = largest_id(db, table) + 1
+    if blocks.owns(next_id) or not can_number(next_id):  # near the largest integer, blocks no longer apply
         return False
     # If the previous block's last id is unused, the application has jumped here with an id of its own choice.
-    end_of_block = following // blocks.size * blocks.size - 1
+    end_of_block = next_id // blocks.size * blocks.size - 1
     return bool(db.execute(f"SELECT 1 FROM {table.quoted} WHERE {table.key_condition}", (end_of_block,)).fetchall())  # noqa: S608
 
 
@@ -93,6 +96,6 @@ def raise_sequence(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks, la
     current = largest_id(db, table)
     largest = max(current, largest_known)
     sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
-    if sequence != current and can_number(largest):
+    if sequence != current and can_number(largest):  # near the largest integer, there is no next block
         db.execute("DELETE FROM sqlite_sequence WHERE name = ?", (table.name,))
         db.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (table.name, sequence))

@@ -19,7 +19,7 @@ _TABLE_LINES: Final = 100  # the check of one table stops after this many
 
 
 def tables_using(db: sqlite3.Connection, stand_ins: Mapping[str, Collation]) -> dict[str, str]:
-    """Return the tables that have an index with one of these collations, and its name."""
+    """Map each table that has an index with one of these collations to that collation's name."""
     if not stand_ins:
         return {}
     found = db.execute(
@@ -65,6 +65,7 @@ def _key_fault(db: sqlite3.Connection, table: str) -> str:
         " pragma_index_xinfo(i.name, 'main') AS c WHERE t.schema = 'main' AND wr AND origin = 'pk' AND key",
         (table,),
     ).fetchall()
+    # The first condition searches the index. The second, whose `+` avoids the index, checks that it is the same row.
     same = " AND ".join(f"b.{quote(name)} = a.{quote(name)} COLLATE {quote(collation)}" for name, collation in key)
     exact = " AND ".join(f"+b.{quote(name)} = a.{quote(name)} COLLATE BINARY" for name, _ in key)
     found = f"SELECT 1 FROM main.{quote(table)} AS b WHERE {same} AND {exact}"  # noqa: S608

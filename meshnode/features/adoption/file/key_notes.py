@@ -25,11 +25,12 @@ class KeyChange(NamedTuple):
 
 
 def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[KeyChange]:
-    """Return the key changes that the notes after this one may show."""
+    """Return each row that may have changed its key since note number `after`, with its possible former keys."""
     any_pair = (
         "SELECT 1 FROM meshnode_notes AS old JOIN meshnode_notes AS new ON new.seq = old.seq + 1"
         " WHERE old.seq > ? AND (old.tbl, old.kind, new.tbl, new.kind, new.at) = (?, ?, old.tbl, ?, old.at) LIMIT 1"
     )
+    # Usually no delete is followed at once by a write, and the notes need not be read.
     if not db.execute(any_pair, (after, table.number, DELETED, WRITTEN)).fetchall():
         return []
     columns = ", ".join(f"k{at}" for at in range(len(table.key)))
@@ -37,7 +38,7 @@ def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[Key
     keys_of: dict[Key, list[Key] | None] = {}  # the keys that each row may have had at the start; None once deleted
     last_delete: tuple[int, float] | None = None  # its number and time
     deleted_keys: list[Key] = []  # the keys that its row may have had at the start
-    taken: set[Key] = set()
+    taken: set[Key] = set()  # new keys that another row had at the time
     for seq, at, kind, *values in db.execute(notes, (after, table.number)):
         key = table.key_in_mesh(values)
         if kind == DELETED:

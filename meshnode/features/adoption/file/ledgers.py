@@ -78,7 +78,8 @@ def has_tool_name(name: str) -> bool:
 
 
 def is_tool_table(name: str, options: FileOptions) -> bool:
-    """Return whether a migration tool records in this table what it did to this one file."""
+    """Return whether this is a ledger or another table of a migration tool, such as its lock."""
+    # `ledgers` is None in a file that an earlier release adopted.
     return has_tool_name(name) if options.ledgers is None else name in options.ledgers or fold_case(name) in _TOOL_STATE
 
 
@@ -112,12 +113,13 @@ def with_new_ledgers(
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     """Return a query for the migration names of each ledger."""
     local = (name for name in _candidates(db, options) if name not in options.tables)
+    # `ledgers` is None in a file that an earlier release adopted, where every unsynced candidate counts.
     queries = (_query(db, name) for name in local if options.ledgers is None or name in options.ledgers)
     return [query for query in queries if query]
 
 
 def read_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
-    """Return the version of the snapshot."""
+    """Return the file's version. `queries` select the migration names from its ledgers."""
     ((number,),) = db.execute("PRAGMA main.user_version").fetchall()
     return _version(number, tuple(row for query in queries for row in db.execute(query)))
 
@@ -135,7 +137,7 @@ def _candidates(db: sqlite3.Connection, options: FileOptions) -> list[str]:
 
 def _is_ledger(db: sqlite3.Connection, table: str) -> bool:
     """Return whether a candidate's columns or rows bear out its name."""
-    if fold_case(table) in _OF_ONE_TOOL:
+    if fold_case(table) in _OF_ONE_TOOL:  # an unmistakable name, such as `django_migrations`
         return bool(_query(db, table))
     types = _column_types(db, table)
     words = {name: " ".join(split_words(name)) for name in types}
@@ -172,6 +174,7 @@ def _column_types(db: sqlite3.Connection, table: str) -> dict[str, str]:
 def _query(db: sqlite3.Connection, table: str) -> str:
     """Return a query for a ledger's migration names, or an empty string if no column has them."""
     columns = [*map(fold_case, _column_types(db, table))]
+    # Use the name columns of a known tool, or else the table's only column.
     names = next((each for each in _NAME_COLUMNS if set(each) <= set(columns)), columns if len(columns) == 1 else ())
     return f"SELECT {', '.join(map(quote, names))} FROM main.{quote(table)}" if names else ""  # noqa: S608
 

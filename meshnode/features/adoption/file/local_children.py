@@ -1,5 +1,7 @@
 """Keep the references of local tables and columns right when a checkout deletes their parents or changes their keys.
 
+A *checkout* writes other devices' changes to the file. *Local* tables and columns are those that do not sync.
+
 SQLite's own actions are off during a checkout, because their effects on synced tables arrive as events. Rows that will
 follow a parent are first parked under a value that no parent has. Then two parents can swap their keys, and a trigger
 that cleans up after the old key finds nothing.
@@ -46,7 +48,7 @@ class _Link:
         return bool(self._execute(f"SELECT 1 FROM {self._table} WHERE {self._where} LIMIT 1", self._values(parent)))  # noqa: S608
 
     def apply(self, action: str, parent: Values) -> None:
-        """Carry out an action that leaves the children without this parent."""
+        """Carry out ON DELETE CASCADE, SET NULL or SET DEFAULT for this parent's children. Ignore other actions."""
         if action == "CASCADE":
             self._execute(f"DELETE FROM {self._table} WHERE {self._where}", self._values(parent))  # noqa: S608
         elif action in _CLEARS:
@@ -85,11 +87,13 @@ class _Link:
 def following_parents(
     db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[AppTable], profile: Profile
 ) -> Iterator[set[str]]:
-    """Have local rows follow the edits that the block writes.
+    """Update the local rows that refer to the synced rows which the block edits.
 
-    The result has the tables with rows whose parent may have moved or been deleted.
+    Yield the names of the local tables with rows whose parent is gone, and may have been either deleted or rekeyed.
     """
     edits = [edit for edit in edits if _loses_value(edit)]
+    # A row that leaves the file may have a `successor` to take its children. One that was hidden has no `before`, but
+    # its children still refer to its `predecessor` values.
     changes = [
         (link, edit, old, edit.after or edit.successor)
         for link in (_links(db, synced, profile) if edits else ())
@@ -116,10 +120,13 @@ def following_parents(
 
 
 def _loses_value(edit: Edit) -> bool:
-    """Return whether an edit takes away a value that a reference could name."""
+    """Return whether an edit takes away a key or unique value that a local row could refer to.
+
+    A row that is only hidden, and that no other replaces, keeps its children.
+    """
     table = edit.table
-    old = edit.before or edit.predecessor
-    new = edit.after or edit.successor
+    old = edit.before or edit.predecessor  # for a hidden row, the values that its children kept
+    new = edit.after or edit.successor  # for a row that leaves the file, the one that replaces it
     if old and new:
         return bool(differing(old, new, [*table.key_names, *table.claimed]))
     return edit.deleted or edit.may_have_moved
@@ -128,21 +135,22 @@ def _loses_value(edit: Edit) -> bool:
 def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> list[_Link]:
     """Return the references of local tables to synced ones, including those through another local table's key."""
     parents = {fold_case(table.name): table for table in synced}
-    keys = []
+    local_keys = []
     for key in _foreign_keys(db, profile):
         if (table := parents.get(fold_case(key.table))) is None:
-            keys.append(key)
+            local_keys.append(key)
         elif {*key.columns} <= {*map(fold_case, table.local)}:  # a local column must not delete a synced row
-            keys.append(key._replace(on_delete="SET NULL") if key.on_delete == "CASCADE" else key)
-    found = []
-    for key in (each for each in keys if each.parent in parents):
+            local_keys.append(key._replace(on_delete="SET NULL") if key.on_delete == "CASCADE" else key)
+    links = []
+    for key in (each for each in local_keys if each.parent in parents):
         parent = parents[key.parent]
-        wanted = key.parent_columns or tuple(map(fold_case, parent.key_names))
-        if len(wanted) == len(key.columns) and {*wanted} <= {*map(fold_case, parent.names)}:
-            found.append(key._replace(parent_columns=wanted))
-    for link in found:  # the loop also visits the links that it appends, and so follows whole chains
-        found += [each for key in keys if (each := _through(db, key, link)) and each not in found]
-    return [_Link(db, key, parents[key.parent]) for key in found]
+        targets = key.parent_columns or tuple(map(fold_case, parent.key_names))
+        # Skip a malformed key, or one to columns that do not sync.
+        if len(targets) == len(key.columns) and {*targets} <= {*map(fold_case, parent.names)}:
+            links.append(key._replace(parent_columns=targets))
+    for link in links:  # the loop also visits the links that it appends, and so follows whole chains
+        links += [each for key in local_keys if (each := _through(db, key, link)) and each not in links]
+    return [_Link(db, key, parents[key.parent]) for key in links]
 
 
 def _through(db: sqlite3.Connection, key: ForeignKey, link: ForeignKey) -> ForeignKey | None:
@@ -151,11 +159,12 @@ def _through(db: sqlite3.Connection, key: ForeignKey, link: ForeignKey) -> Forei
     If a local `covers.book_id` refers to `books`, and `thumbnails` refers to `covers.book_id`, both follow the book.
     """
     if key.parent != fold_case(link.table) or link.on_update in _CLEARS:
-        return None
+        return None  # unrelated, or `link` is cleared instead of following its parent
     primary = db.execute("SELECT lower(name) FROM pragma_table_info(?, 'main') WHERE pk ORDER BY pk", (link.table,))
     by_target = dict(zip(key.parent_columns or [name for (name,) in primary], key.columns, strict=False))
     if not by_target.keys() >= {*link.columns}:
         return None
+    # A delete reaches these rows only if it cascades through both references.
     on_delete = key.on_delete if link.on_delete == key.on_delete == "CASCADE" else ""
     columns = tuple(by_target[name] for name in link.columns)
     return ForeignKey(key.table, columns, link.parent, link.parent_columns, on_delete, key.on_update)

@@ -39,6 +39,7 @@ def missing_parents(
         return []
     keys = [key for table in children for key in foreign_keys.of_table(db, table, profile)]
     found = [MissingParent(key.table, key.columns[0], key.parent) for key in keys]
+    # Add the columns that look like references, although no foreign key says so.
     for each in Suspects(db, profile).all:
         # If several tables fit equally well and all are local, it does not matter which is the parent.
         is_local_anyway = each.tied and all(fold_case(name) in parents for name in each.tied)

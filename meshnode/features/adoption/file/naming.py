@@ -55,9 +55,13 @@ class ColumnName:
         self._last_word = subject[-1].removesuffix("id") if len(subject) > 1 and not self.is_plural else None
 
     def match(self, table: TableName, *, is_own: bool = False) -> Match:
-        """Compare the name with a table's. `is_own` says that the column belongs to that table."""
+        """Return how clearly the column is named after a table. `is_own` says that it belongs to that table.
+
+        `stems` are the singular forms of the table's name. `model_stems` are those of its last word, as in
+        `shop_product`.
+        """
         if is_own and "parent" in self._subjects:
-            return Match.WHOLE
+            return Match.WHOLE  # `parent_id` refers to its own table
         if not self._subjects.isdisjoint(table.stems) or self._before_number in table.stems:
             return Match.NONE if is_own else Match.WHOLE  # `tags.tag` is the tag itself
         if not self._subjects.isdisjoint(table.model_stems):
@@ -65,7 +69,7 @@ class ColumnName:
         return Match.LAST_WORD if self._last_word in table.stems or self._last_word in table.model_stems else Match.NONE
 
     def suggests(self, table: TableName) -> bool:
-        """Return whether the name abbreviates a table's, or is a role that its rows could play."""
+        """Return whether the name hints at a table, as `nid` does at `notes`, and `owner` at `users`."""
         return self.abbreviates(table) or (self._is_person and not _PERSONS.isdisjoint(table.model_stems))
 
     def abbreviates(self, table: TableName) -> bool:

@@ -75,7 +75,10 @@ def named_files(db: sqlite3.Connection, path: Path, tables: Iterable[AppTable]) 
 
 
 def _named_file(text: str, folder: Path, below: dict[str, str]) -> str | None:
-    """Return the file that a value is the path of, or mentions by name as a page does its images."""
+    """Return the file that a value is the path of, or mentions by name as a page does its images.
+
+    `below` maps the names of files under `folder` to their relative paths. Return None if the value names no file.
+    """
     text = unquote(text.removeprefix("file://")) if text.startswith("file://") else text
     slashed = text.replace("\\", "/").removeprefix(folder.as_posix() + "/").removeprefix("./")
     # Only what lies below the folder is looked at: any other path could lead to a network share.
@@ -87,7 +90,10 @@ def _named_file(text: str, folder: Path, below: dict[str, str]) -> str | None:
 
 
 def _list_files(folder: Path, database: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and relative path of each file with an extension or a long name, nearest first."""
+    """Yield the name and relative path of each file with an extension or a hash for a name, nearest first.
+
+    Other entries, and the database's own files, yield empty strings so that the caller's limit bounds the whole search.
+    """
     todo = [folder]
     for current in todo:  # it grows
         with suppress(OSError), os.scandir(current) as entries:
@@ -99,4 +105,4 @@ def _list_files(folder: Path, database: str) -> Iterator[tuple[str, str]]:
                 if is_file and is_distinct and not entry.name.startswith(database):
                     yield entry.name, Path(entry.path).relative_to(folder).as_posix()
                 else:
-                    yield "", ""  # it counts towards the limit
+                    yield "", ""

@@ -55,10 +55,11 @@ class Root(NamedTuple):
         return self._resolved(path[start:]) is not None
 
     def _resolved(self, path: str) -> str | None:
-        """Return the place that a relative path names, or None if it is none or might lead out of the folder."""
+        """Expand `<root>/rest` to an absolute path. Return None for any other text, or if it could leave the folder."""
         rest = path.removeprefix(f"<{self.name}>")
         if rest == path or rest[:1] not in ("", "/") or "\0" in rest or "/../" in rest + "/":
             return None
+        # Windows also takes a backslash for a separator, and ignores trailing spaces in a name.
         if _is_windows(self.folder) and ("\\" in rest or "/../" in rest.replace(" ", "") + "/"):
             return None
         return self.folder + rest.replace("/", self.separator) or None
@@ -84,7 +85,10 @@ class Paths:
         return self.in_mesh(self.in_file(row))
 
     def spellings(self, row: Mapping[str, Any], names: Sequence[str]) -> list[dict[str, Any]]:
-        """Return all that the mesh may have for some columns of a row that was read, starting with the row's own."""
+        """Return each form in which the mesh may store a row's columns `names`, starting with the given one.
+
+        A path under a root may be relative there, or absolute if it was written without that root.
+        """
 
         def forms(name: str) -> list[Any]:
             value, root = row[name], self.roots.get(name)

@@ -60,7 +60,10 @@ def private_names(db: sqlite3.Connection, synced: Collection[str]) -> set[str]:
 def create(
     db: sqlite3.Connection, table: str, objects: Iterable[SchemaObject], patterns: Collection[str], private: set[str]
 ) -> None:
-    """Create those of a table's objects that the file lacks, or none. Needs the write lock. Raises RefusedError."""
+    """Create those of a table's objects that the file lacks, or none. Needs the write lock. Raises RefusedError.
+
+    `patterns` are the table names that the user has accepted. No trigger or view may name a `private` (unsynced) table.
+    """
     if not matches(patterns, table):
         raise RefusedError("its name matches no accepted pattern")
     db.execute("SAVEPOINT meshnode_create")
@@ -83,7 +86,8 @@ def is_needed(db: sqlite3.Connection, table: str, dropped: Collection[str]) -> b
 
 def drop(db: sqlite3.Connection, table: str) -> None:
     """Drop a table and its views. A view without its table would make every ALTER TABLE fail."""
-    db.execute("PRAGMA writable_schema = RESET")  # under `checkout_schema`, SQLite would leave the triggers behind
+    # Reload the real schema: the edited one for checkouts lacks some triggers, which would stay behind.
+    db.execute("PRAGMA writable_schema = RESET")
     for each in read_objects(db, [table])[table]:
         if each.sql.startswith("CREATE VIEW "):
             db.execute(f"DROP VIEW main.{quote(each.name)}")
@@ -93,6 +97,7 @@ def drop(db: sqlite3.Connection, table: str) -> None:
 def _schema(db: sqlite3.Connection) -> Iterator[tuple[str, str, str, str]]:
     """Yield the type, name, table and SQL of the application's objects: tables first, and then by age."""
     rows = db.execute("SELECT type, name, tbl_name, sql FROM main.sqlite_master ORDER BY type <> 'table', rowid")
+    # Not automatic indexes, or text that is not UTF-8.
     readable = (row for row in rows.fetchall() if all(isinstance(each, str) for each in row))
     return (row for row in readable if not fold_case(row[1]).startswith(_RESERVED))
 
@@ -102,9 +107,13 @@ def _exists(db: sqlite3.Connection, name: str) -> bool:
 
 
 def _check_words(statement: SchemaObject, patterns: Collection[str], private: set[str]) -> None:
-    """Raise RefusedError for any other kind of statement, or a body that reads or writes what it must not."""
+    """Raise RefusedError unless the statement creates a plain table, index, trigger or view.
+
+    A trigger or view must not name a `private` (unsynced) table, or write to one outside the accepted `patterns`.
+    """
     name, sql = statement.name, statement.sql
     start = _START.match(sql)
+    # SQLite and `sql_text` would read a NUL or a byte order mark differently.
     if start is None or "\0" in sql or _BYTE_ORDER_MARK in sql or fold_case(name).startswith(_RESERVED):
         raise RefusedError(f"{name!r} is not a plain table, index, trigger or view")
     if start[1] not in ("TRIGGER", "VIEW"):
@@ -116,6 +125,7 @@ def _check_words(statement: SchemaObject, patterns: Collection[str], private: se
 
 
 def _run(db: sqlite3.Connection, table: str, statement: SchemaObject) -> None:
+    """Run a peer's statement, allowing it to create only the object that it names. Raises RefusedError."""
     db.set_authorizer(partial(_authorize, table, statement.name))
     try:
         db.execute(statement.sql)  # this refuses a second statement
@@ -130,7 +140,11 @@ def _run(db: sqlite3.Connection, table: str, statement: SchemaObject) -> None:
 
 
 def _authorize(table: str, name: str, action: int, first: str | None, second: str | None, *context: str | None) -> int:
-    """Allow the creation of one object of a table. AS SELECT needs SQLITE_SELECT, which is not here."""
+    """Allow only the creation of the object `name` for `table`. This denies CREATE TABLE AS SELECT.
+
+    SQLite passes the other arguments: for a CREATE, `first` is the object and `second` its table. `context[0]` is the
+    database.
+    """
     is_allowed = {
         sqlite3.SQLITE_CREATE_TABLE: first == table == name or first == "sqlite_sequence",
         sqlite3.SQLITE_CREATE_INDEX: second == table and name in (first, table),  # a table's own for UNIQUE

@@ -1,4 +1,7 @@
-"""Rows that share a key which the profile states and no index enforces. The first syncs, and the others stay here."""
+"""Rows that share a key which the profile states and no index enforces. The first syncs, and the others stay here.
+
+Such a key is *loose*. A *note* is a trigger's record that the row with some key was written.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,15 @@ REPEATED_KEY: Final = "repeated-key"
 
 
 def find(db: sqlite3.Connection, table: AppTable, after: int | None = None) -> tuple[Any, ...] | None:
-    """Return a key that several rows have, or None. With `after`, search only the keys of later notes."""
+    """Return a key that several rows have, or None. With `after`, check only the keys written since that note."""
     if not table.has_loose_key:
         return None
-    terms, condition = table.key_index
+    terms, condition = table.key_index  # repeating the condition lets SQLite use the node's partial index
     if after is None:
-        whole = " AND ".join(f"{term} NOT NULL" for term in table.uniques[0].terms)
-        sql = f"SELECT {terms} FROM {table.quoted} WHERE {condition} AND {whole} GROUP BY {terms} HAVING count(*) > 1"  # noqa: S608
+        not_null = " AND ".join(f"{term} NOT NULL" for term in table.uniques[0].terms)
+        sql = (
+            f"SELECT {terms} FROM {table.quoted} WHERE {condition} AND {not_null} GROUP BY {terms} HAVING count(*) > 1"  # noqa: S608
+        )
     else:
         noted = ", ".join(f"note.k{at}" for at in range(len(table.key)))
         second = f"SELECT 1 FROM {table.quoted} WHERE {condition} AND ({terms}) = ({noted}) LIMIT 1 OFFSET 1"  # noqa: S608
@@ -39,11 +44,11 @@ def text(table: AppTable, key: Sequence[Any]) -> str:
 
 def note_successors(db: sqlite3.Connection, edits: Sequence[Edit], now_ms: int) -> bool:
     """Start syncing the next row with each key whose first row these edits remove. Return whether there are any."""
-    loose = [edit.in_file() for edit in edits if edit.table.has_loose_key]
-    taken = {(each.table.name, each.table.key_of(each.after)) for each in loose if each.after}
-    left = ((each.table, each.table.key_of(each.before)) for each in loose if each.before)
-    freed = ((table, table.key_in_mesh(key)) for table, key in left if (table.name, key) not in taken)
-    found = [(table, key) for table, key in freed if app_file.read_row(db, table, key)]
-    for table, key in found:
+    loose_edits = [edit.in_file() for edit in edits if edit.table.has_loose_key]
+    new_keys = {(each.table.name, each.table.key_of(each.after)) for each in loose_edits if each.after}
+    old_keys = ((each.table, each.table.key_of(each.before)) for each in loose_edits if each.before)
+    freed = ((table, table.key_in_mesh(key)) for table, key in old_keys if (table.name, key) not in new_keys)
+    successors = [(table, key) for table, key in freed if app_file.read_row(db, table, key)]
+    for table, key in successors:
         app_file.add_note(db, table, key, now_ms)
-    return bool(found)
+    return bool(successors)

@@ -38,13 +38,17 @@ def recorded(db: sqlite3.Connection) -> Roots:
     """Return the roots that the file's paths are under."""
     found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'view' AND name = ?", (VIEW,)).fetchall()
     try:
+        # The view's only string literal holds them as JSON.
         return msgspec.json.decode(sql_text.strings_in(found[0][0])[0], type=Roots) if found else {}
     except (msgspec.DecodeError, IndexError, TypeError) as error:
         raise StoreError(f"the view {VIEW} is not the node's: rename or drop it") from error
 
 
 def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, folders: Mapping[str, str]) -> Roots:
-    """Return the roots that the profile gives to these tables. A reference to a path has that path's root."""
+    """Return the root of each path column, by table and column. `folders` maps root names to this device's folders.
+
+    The profile names the path columns. A foreign key to one of them gets the same root.
+    """
     found: dict[tuple[str, str], Root] = {}
     names = {}  # the spelling of each table and column, by their case-folded names
     keys = {}  # the key columns of each table
@@ -72,28 +76,32 @@ def wanted(db: sqlite3.Connection, tables: Sequence[str], profile: Profile, fold
 
 
 def move(db: sqlite3.Connection, roots: Roots, synced: Sequence[AppTable]) -> None:
-    """Put the file's paths under these roots, and leave no notes. Needs the write lock. Raises PathsClashError."""
+    """Rewrite the file's paths for these roots, unseen by capture. Needs the write lock. Raises PathsClashError."""
     before, by_name = recorded(db), {table.name: table for table in synced}
-    checkout_schema.load(db, synced)
+    checkout_schema.load(db, synced)  # without the capture triggers
     for table, columns in roots.items():
         for column, root in columns.items():
             if (old := before.get(table, {}).get(column)) == root:
                 continue
             ((encoding,),) = db.execute("PRAGMA encoding").fetchall()
             db.create_function("meshnode_moved", 2, partial(_moved, old, root, encoding))
-            app = by_name.get(table)
-            distinct_keys = app and app_file.count_rows(db, app)
+            synced_table = by_name.get(table)
+            distinct_keys = synced_table and app_file.count_rows(db, synced_table)
             try:
                 _update(db, table, column)
-                if app and app_file.count_rows(db, app) != distinct_keys:  # a profile's key may have no index
+                if (
+                    synced_table and app_file.count_rows(db, synced_table) != distinct_keys
+                ):  # a profile's key may have no index
                     raise sqlite3.IntegrityError(f"a key of table {table!r} would repeat")
             except sqlite3.IntegrityError as error:
                 raise PathsClashError(
                     f"the root {root.name!r} cannot be set to {root.folder} yet ({error}): if two rows would name one "
                     "file, remove one of them in the application"
                 ) from error
-            if app and column in app.key_names:  # uncaptured notes name the row by its old path
-                _update(db, "meshnode_notes", f"k{app.key_names.index(column)}", f"tbl = {app.number}")
+            if synced_table and column in synced_table.key_names:  # uncaptured notes name the row by its old path
+                _update(
+                    db, "meshnode_notes", f"k{synced_table.key_names.index(column)}", f"tbl = {synced_table.number}"
+                )
     record(db, roots)
 
 
@@ -113,7 +121,11 @@ def _update(db: sqlite3.Connection, table: str, column: str, condition: str = "1
 
 
 def _moved(old: Root | None, new: Root, encoding: str, kind: str, value: Any) -> Any:
-    """Return a path under the new root, or None if it stays."""
+    """Return a path under the new root, or None if it stays.
+
+    `value` is the cell cast to a blob, `kind` its `typeof`, and `encoding` the database's. `old` is the column's former
+    root, if any.
+    """
     try:
         value = (value or b"").decode(encoding) if kind == "text" else value
     except UnicodeDecodeError:

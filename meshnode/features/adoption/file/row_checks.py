@@ -38,7 +38,7 @@ class RowChecks:
         return {name: value for name, value in found.items() if value is not None}
 
     def arrival_value(self, column: Column) -> Any:
-        """Return what a row from another device gets in a column while that is local."""
+        """Return what another device's row gets in an unsynced column: its default, or a blank if NOT NULL."""
         default = self._default(column) if column.default else None
         return blank(column) if default is None and column.not_null else default
 
@@ -53,7 +53,7 @@ class RowChecks:
         for name in self._required:
             if row.get(name) is None:
                 return f"NOT NULL constraint failed: {self._table.name}.{name}"
-        if self._table.needs_evaluation:
+        if self._table.needs_evaluation:  # it is STRICT, or has checks or generated columns
             try:
                 self._load(row, checked=True)
             except sqlite3.IntegrityError as error:
@@ -65,7 +65,8 @@ class RowChecks:
     def claims(self, row: Mapping[str, Any]) -> list[bytes]:
         """Return the row's encoded value in each unique index, its key first. Two rows that share one clash."""
         claims, paths = self._claims(row), self._table.paths
-        if paths and (read := paths.as_read({**row})) != row:  # here, both forms of a path are one value
+        # An absolute path and its `<root>/...` form are one value in the file, so they must clash.
+        if paths and (read := paths.as_read({**row})) != row:
             claims += [claim for claim in self._claims(read) if claim not in claims]
         return claims
 
@@ -77,6 +78,7 @@ class RowChecks:
             if unique.columns is not None:
                 values = [row.get(name) for name in unique.columns] if unique.covers(row) else None
             else:
+                # A row that cannot be evaluated here, as with an application's own function, claims nothing.
                 with suppress(sqlite3.IntegrityError, sqlite3.OperationalError):
                     loaded = loaded or self._load(row, checked=False)
                     query = f"SELECT {', '.join(unique.terms)} FROM {self._table.quoted} WHERE {unique.condition or 1}"  # noqa: S608
@@ -89,6 +91,7 @@ class RowChecks:
         """Make a row the only one in the copy, and return True. Without `checked`, ignore CHECK constraints."""
         db = self._scratch
         db.execute(f"DELETE FROM {self._table.quoted}")  # noqa: S608
+        # `blanks` fill the unsynced columns that are NOT NULL.
         values = [*map(self._table.paths.in_file({**row}).get, self._table.names), *self._table.blanks.values()]
         try:
             db.execute(self._insert, values)

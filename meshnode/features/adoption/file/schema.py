@@ -1,4 +1,8 @@
-"""Describe a file's tables, and say why some of them cannot sync."""
+"""Describe a file's tables, and say why some of them cannot sync.
+
+A *local* column does not sync. *Stated* means given in the application's profile rather than in its SQL. A *stand-in*
+is the node's replacement for a collation that only the application has.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +100,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
     }
     uniques = list(_uniques(db, name, stored, stand_ins))
     rowid_key = bool(declared_key) and not any(each.is_key for each in uniques)  # only a rowid alias has no index
-    rowid = ""
+    rowid = ""  # the rowid's name, if the profile's key replaces it
     # The profile's key replaces the rowid, which then stays local.
     if stated.key and set(stated.key) != set(declared_key) and (rowid_key or not declared_key):
         if rowid_key:
@@ -108,11 +112,13 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         uniques.append(Unique((quote(declared_key[0]),), ("BINARY",), declared_key, is_key=True))
     key = _stated_key(stated.key, uniques, stored) if rowid else _choose_key(uniques, stored)
     assert key.columns is not None
-    others = [each for each in uniques if (each.terms, each.collations) != (key.terms, key.collations)]
+    other_uniques = [each for each in uniques if (each.terms, each.collations) != (key.terms, key.collations)]
     # The words in the expressions of generated columns, of CHECK constraints and of unique indexes.
     generated = sql_text.computed_names(sql, "AS")
     checked = sql_text.computed_names(sql, "CHECK")
-    claimed = sql_text.names_in(" ".join(part or "" for each in others for part in (*each.terms, each.condition)))
+    in_uniques = sql_text.names_in(
+        " ".join(part or "" for each in other_uniques for part in (*each.terms, each.condition))
+    )
     generated_columns = {fold_case(each.name) for each in columns if each.is_generated}
 
     def read_by(words: set[str]) -> frozenset[str]:
@@ -122,24 +128,24 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
 
     local = {column: stored[column] for column in stated.local_columns if column in stored}
     checks = map(read_by, sql_text.expression_names(sql, "CHECK"))
-    _check_local(local.keys(), {*key.columns, *read_by(claimed)}, checks)
-    if rowid and fold_case(rowid) in claimed:
+    _check_local(local.keys(), {*key.columns, *read_by(in_uniques)}, checks)
+    if rowid and fold_case(rowid) in in_uniques:
         raise RegistrationError(f"the profile's `key` cannot replace its id {rowid}, which a UNIQUE index reads")
     table = AppTable(
         name=name,
         sql=sql,
         key=tuple(stored[column] for column in key.columns),
         columns={column: each for column, each in stored.items() if column not in (*key.columns, *local)},
-        uniques=(key, *others),
+        uniques=(key, *other_uniques),
         rowid_key=rowid_key,
         checked=read_by(checked).difference(local),
-        claimed=read_by(claimed),
+        claimed=read_by(in_uniques),
         needs_evaluation=bool(checked or strict or generated_columns),
         has_nullable_key=not (declared_key or all(stored[column].not_null for column in key.columns)),
         stand_ins=stand_ins,
         local=local,
         rowid=rowid,
-        has_loose_key=len(others) == len(uniques),  # the key is none of the indexes
+        has_loose_key=len(other_uniques) == len(uniques),  # the key is none of the indexes
     )
     _check_names(table)
     _check_writable(db, table)
@@ -166,8 +172,10 @@ def _uniques(
         names, collations = zip(*parts, strict=True)
         if unknown := set(collations).difference(BUILT_IN, stand_ins):
             raise RegistrationError(f"one of its indexes uses the application's own collation {min(unknown)}")
+        # A constraint's automatic index has no SQL.
         terms, condition = sql_text.index_parts(sql) if sql else (names, None)
         plain = condition is None and all(column in stored for column in names)
+        # An expression has no column name.
         quoted = tuple(term if column is None else quote(column) for term, column in zip(terms, names, strict=True))
         used = tuple(each for each in sorted(stand_ins.items()) if each[0] in collations)
         yield Unique(quoted, collations, names if plain else None, condition, is_key=origin == "pk", stand_ins=used)
@@ -193,6 +201,7 @@ def _stated_key(columns: tuple[str, ...], uniques: Sequence[Unique], stored: Map
 
 
 def _rowid_name(taken: Collection[str]) -> str:
+    """Return an alias of the rowid that is not among the column names `taken`. Raises RegistrationError."""
     for name in _ROWID_NAMES:
         if name not in taken:
             return name
@@ -212,10 +221,14 @@ def _check_unreferenced(db: sqlite3.Connection, table: str, column: str, profile
 
 
 def _check_local(local: Collection[str], claimed: set[str], checks: Iterable[frozenset[str]]) -> None:
-    """Raise RegistrationError if a local column has a say in whether a row is valid, on which devices must agree."""
+    """Raise RegistrationError if a local column has a say in whether a row is valid, on which devices must agree.
+
+    `claimed` has the columns that a key or unique index reads, and `checks` those that each CHECK reads.
+    """
     if found := claimed.intersection(local):
         raise RegistrationError(f"the column {min(found)} cannot be local, because a key or UNIQUE index reads it")
     for columns in checks if local else ():
+        # A CHECK that reads only local columns is harmless.
         if (own := columns.intersection(local)) and own != columns:
             raise RegistrationError(
                 f"the column {min(own)} cannot be local, because a CHECK reads it together with {min(columns - own)}"
@@ -228,10 +241,11 @@ def _check_names(table: AppTable) -> None:
         raise RegistrationError(f"it has {len(table.key)} key columns, and the limit is {KEY_COLUMNS}")
     if any(column.affinity is Affinity.REAL for column in table.key):
         raise RegistrationError("its key is a floating-point number")
-    if any(column.name == ORIGIN for column in table.key):
+    if any(column.name == ORIGIN for column in table.key):  # it names the only device that may write the row
         raise RegistrationError(f"its key has the column {ORIGIN}, and plain SQL could change other origins' rows")
     if table.name.count(".") > 1 or not all(table.name.split(".")):
         raise RegistrationError("its name cannot be read as NAME or SCHEMA.NAME")
+    # With automatic ids, events also use these two names with a suffix, which must fit too.
     keyed = (token_name(table.name), token_name(table.key[0].name)) if table.rowid_key else (table.name,)
     for name in (*keyed, *table.names):
         if not 0 < len(name.encode()) <= NAME_BYTES:
@@ -258,21 +272,22 @@ def _references(
     db: sqlite3.Connection, table: AppTable, tables: Mapping[str, AppTable], profile: Profile
 ) -> tuple[Reference, ...]:
     """Return the foreign keys to synced tables. Those that SQLite itself could not check are left out."""
-    own = {fold_case(name): name for name in table.names}
+    synced_columns = {fold_case(name): name for name in table.names}
     found: dict[str, Reference] = {}
     for key in foreign_keys.of_table(db, table.name, profile):
         parent = tables.get(fold_case(key.parent))
-        if parent is None or not own.keys() >= set(map(fold_case, key.columns)):
-            continue
-        children = (own[fold_case(name)] for name in key.columns)
+        if parent is None or not synced_columns.keys() >= set(map(fold_case, key.columns)):
+            continue  # the parent, or one of the columns, does not sync
+        children = (synced_columns[fold_case(name)] for name in key.columns)
         by_target = dict(zip(map(fold_case, key.parent_columns or parent.key_names), children, strict=False))
-        declared = {column.name: column for column in (*parent.key, *parent.columns.values())}
+        parent_columns = {column.name: column for column in (*parent.key, *parent.columns.values())}
         for target in parent.uniques:
             if target.columns and set(map(fold_case, target.columns)) == by_target.keys():
                 columns = tuple(by_target[fold_case(name)] for name in target.columns)
-                integers = tuple(declared[name].affinity in _NUMERIC for name in target.columns)
+                integers = tuple(parent_columns[name].affinity in _NUMERIC for name in target.columns)
                 reference = Reference(columns, parent.name, target, key.on_delete, integers, key.is_alternative)
                 found.setdefault(reference.cell, reference)
+    # Each reference replicates in a hidden cell, whose name must fit in an event.
     return tuple(reference for cell, reference in found.items() if len(cell.encode()) <= NAME_BYTES)
 
 

@@ -8,6 +8,9 @@ the row stays written. So the capture triggers are created again whenever the ap
 
 One more trigger on each table does nothing, and only records renames. It lists the columns twice: in UPDATE OF, which
 RENAME COLUMN rewrites and DROP COLUMN ignores, and in a string, which neither touches.
+
+That is the *trace* trigger. A *catalog* maps the (type, name) of each schema object to its SQL; text that is not UTF-8
+is no `str` there. The constant AUTOINCREMENT has a marker that tells it from the application's own.
 """
 
 from __future__ import annotations
@@ -75,7 +78,7 @@ def is_watched(catalog: Catalog, table: AppTable) -> bool:
     """Return whether every write to a table has left a note: its capture triggers are intact, and cannot be skipped."""
     if not _has_triggers(catalog, table):
         return False
-    earlier = _running_earlier(catalog, table)
+    earlier = _running_earlier(catalog, table)  # the application's triggers that run before ours
     # FAIL ends the whole statement, from however deep in the triggers and constraints that follow from it.
     definitions = (sql for sql in catalog.values() if earlier and isinstance(sql, str) and "FAIL" in sql.upper())
     can_fail = any(sql_text.has_keyword(sql, "FAIL") for sql in definitions)
@@ -89,7 +92,7 @@ def has_triggers_of(catalog: Catalog, former_name: str, table: AppTable) -> bool
 
 
 def renamed_columns(catalog: Catalog) -> Traces:
-    """Return the columns that ALTER TABLE has renamed since `install`."""
+    """Return the columns that ALTER TABLE has renamed since `install`, as {folded table: {new name: old name}}."""
     traces = {}
     for (_, name), sql in catalog.items():
         if is_capture_trigger(name) and name.startswith(_TRACE) and isinstance(sql, str):
@@ -100,7 +103,7 @@ def renamed_columns(catalog: Catalog) -> Traces:
 
 
 def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> bool:
-    """Return whether `install` would change nothing."""
+    """Return whether exactly `tables` are set up for capture, and those in `numbered` have AUTOINCREMENT."""
     present = {name for _, name in catalog if is_capture_trigger(name)}
     return (
         all(("table", name) in catalog for name in _OWN_TABLES)
@@ -208,7 +211,10 @@ def set_mark(db: sqlite3.Connection, mark: int) -> None:
 
 
 def has_mark(db: sqlite3.Connection, mark: int, *, is_migrated: bool) -> bool:
-    """Return whether the file is the one that got this mark. Only a migration explains a higher cookie."""
+    """Return whether this is the file whose `schema_version` was set to the random `mark` at its release.
+
+    Each schema change adds one, so a slightly higher number counts if the schema `is_migrated`. A mark of 0 means none.
+    """
     return mark > 0 and 0 <= schema_version(db) - mark <= (_MARK_CHANGES if is_migrated else 0)
 
 
@@ -218,7 +224,10 @@ def has_any_mark(cookie: int) -> bool:
 
 
 def schema_checksum(catalog: Catalog, without: Collection[str]) -> int:
-    """Return a checksum of the application's own schema, which adopting and releasing leave as it is."""
+    """Return a checksum of the application's own schema, which adopting and releasing leave as it is.
+
+    `without` names further objects to leave out: the tables that the node created in the file.
+    """
     own = (
         sql.replace(AUTOINCREMENT, "")
         for (_, name), sql in catalog.items()
@@ -240,7 +249,7 @@ def use_wal(db: sqlite3.Connection) -> None:
 
 
 def restore_journal_mode(db: sqlite3.Connection, mode: str) -> None:
-    """Empty the WAL and leave WAL mode if the file was not in it, unless another program has the file open."""
+    """Empty the WAL and return to `mode`, the one before adoption, unless another program has the file open."""
     with suppress(sqlite3.OperationalError):
         db.execute("PRAGMA busy_timeout = 0")
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
@@ -266,6 +275,7 @@ def _create(name: str) -> str:
 
 
 def _key_indexes(catalog: Catalog) -> dict[str, str]:
+    """Return the SQL, by name, of the indexes that the node has added for keys without one."""
     return {name: sql for (kind, name), sql in catalog.items() if kind == "index" and _KEY_INDEX.fullmatch(str(name))}
 
 
@@ -279,6 +289,7 @@ def _wanted_indexes(tables: Sequence[AppTable]) -> dict[str, str]:
 
 
 def _set_key_indexes(db: sqlite3.Connection, catalog: Catalog, tables: Sequence[AppTable]) -> None:
+    """Add an index for each of these tables' keys that has none, and drop the node's other indexes."""
     present = _key_indexes(catalog).items()
     wanted = _wanted_indexes(tables).items()
     for name, _ in sorted(present - wanted):
@@ -322,6 +333,7 @@ def _trace(table: AppTable) -> dict[str, str]:
 
 def _triggers(table: AppTable) -> dict[str, str]:
     """Return a table's capture triggers by name. The `move` trigger notes the old key of a row whose key changes."""
+    # UPDATE OF goes by name, and an integer key can also be set through any alias of the rowid.
     keys = [*map(quote, table.key_names), *(("rowid", "oid", "_rowid_") if table.rowid_key else ())]
     moved = " OR ".join(map(_differs, table.key))
     parts = {

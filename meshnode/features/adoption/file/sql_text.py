@@ -1,6 +1,8 @@
 """The few parts of CREATE statements that SQLite's pragmas do not report.
 
 SQLite has already accepted every statement seen here, so a tokenizer that tracks parentheses is enough.
+
+A token's `word` is in upper case and keeps its quotes. Its `name` is unquoted and *folded* to lower case.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ def index_parts(create_index: str) -> tuple[list[str], str | None]:
     terms = [
         term[:-1] if term[-1].word in ("ASC", "DESC") else term for term in _split(tokens[start + 1 : end], ",", 1)
     ]
-    condition = tokens[end + 2 :]
+    condition = tokens[end + 2 :]  # after `) WHERE`
     return [_text(create_index, term) for term in terms], _text(create_index, condition) if condition else None
 
 
@@ -88,11 +90,12 @@ def split_trigger(create_trigger: str) -> Trigger:
     """Split a trigger as `sqlite_master` stores it, which always begins with CREATE TRIGGER."""
     tokens = _tokens(create_trigger)
     first_words = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH", "VALUES")
+    # BEGIN may also be a name, so look for the one that a statement follows.
     begin = next(at for at, token in enumerate(tokens) if token.word == "BEGIN" and tokens[at + 1].word in first_words)
     body = tokens[begin + 1 : max(at for at, token in enumerate(tokens) if token.word == "END")]
     steps = [(_written_table(step), _text(create_trigger, step)) for step in _split(body, ";", 0)]
     on = next(at for at, token in enumerate(tokens) if token.word == "ON")
-    table = tokens[on + 3 if tokens[on + 2].word == "." else on + 1].name
+    table = tokens[on + 3 if tokens[on + 2].word == "." else on + 1].name  # `ON schema.table` or `ON table`
     return Trigger(_text(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
 
 
@@ -167,6 +170,7 @@ def equated_columns(
     """
     tokens = _tokens(sql)
     names = [token.name for token in tokens] + [""] * 4  # padding for looking ahead
+    # The tables that the statement reads or updates, by token index.
     sources = {
         at + 1: names[at + 1]
         for at, token in enumerate(tokens)
@@ -180,6 +184,7 @@ def equated_columns(
         if names[at - 1] == ".":
             candidates = [aliases.get(names[at - 2], "")]
         elif is_selected:
+            # In `SELECT column FROM table`, the table comes after the column.
             candidates = [table for start, table in sources.items() if start > at][:1]
         else:
             candidates = [table for start, table in sources.items() if start < at][::-1]
@@ -215,7 +220,7 @@ def autoincrement_offset(create_table: str) -> int:
 def _tokens(sql: str) -> list[_Token]:
     tokens, depth = [], 0
     for match in _TOKEN.finditer(sql):
-        if match["skip"] is None:
+        if match["skip"] is None:  # not whitespace or a comment
             text = match[0]
             depth -= text == ")"
             tokens.append(_Token(text.upper(), fold_case(_unquoted(text)), match.start(), match.end(), depth))
@@ -240,10 +245,12 @@ def _unquoted(text: str) -> str:
 
 
 def _closing(tokens: Sequence[_Token], opening: int) -> int:
+    """Return the index of the parenthesis that closes the one at index `opening`."""
     return next(at for at in range(opening + 1, len(tokens)) if tokens[at].depth == tokens[opening].depth)
 
 
 def _split(tokens: Sequence[_Token], separator: str, depth: int) -> Iterator[list[_Token]]:
+    """Split tokens at each separator that is inside exactly `depth` parentheses."""
     part: list[_Token] = []
     for token in tokens:
         if token.word == separator and token.depth == depth:

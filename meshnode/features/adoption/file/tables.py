@@ -103,7 +103,10 @@ class Rule(Unique):
         return (*(self.columns or ()), *dict(self.where))
 
     def covers(self, row: Mapping[str, Any]) -> bool:
-        """Return whether the rule applies to a row. An undeclared one skips exempt rows and those outside `where`."""
+        """Return whether the rule applies to a row, as it always does if SQLite enforces it.
+
+        Otherwise the row must have the values in `where`, and must not be marked as exempt in the hidden `cell`.
+        """
         return self.is_declared or (not row.get(self.cell) and all(row.get(name) == each for name, each in self.where))
 
 
@@ -129,7 +132,7 @@ class Reference:
         return self.target.columns
 
     def parent_values(self, row: Mapping[str, Any]) -> list[Any]:
-        """Return the values that the parent must have."""
+        """Return the values that the parent must have. For a numeric parent column, '7' becomes 7, as in SQLite."""
         return [
             as_integer(row.get(name)) if cast else row.get(name)
             for name, cast in zip(self.columns, self.integers, strict=True)
@@ -191,6 +194,7 @@ class AppTable:
         equal = " AND ".join(f"{term} = ? COLLATE {quote(name)}" for term, name in terms)
         if not self.has_loose_key:
             return equal
+        # `key_index[1]` is the condition of the node's partial index, which SQLite uses only if it is repeated.
         rowid = quote(self.rowid)
         return f"{rowid} = (SELECT min({rowid}) FROM {self.quoted} WHERE {equal} AND {self.key_index[1]})"  # noqa: S608
 
@@ -212,7 +216,7 @@ class AppTable:
 
     @cached_property
     def blanks(self) -> Values:
-        """What an arriving row gets in the local columns that are NOT NULL and have no default."""
+        """The values that another device's row gets in the unsynced columns that are NOT NULL and have no default."""
         required = (
             each for each in self.local.values() if each.not_null and fold_case(each.default or "null") == "null"
         )
@@ -246,7 +250,7 @@ class AppTable:
 
     @cached_property
     def indexes(self) -> list[Unique]:
-        """The uniques beside the key that SQLite enforces."""
+        """The unique indexes other than the key, without the rules that only the profile states."""
         return [each for each in self.uniques[1:] if each not in self.undeclared]
 
     @cached_property
@@ -266,12 +270,16 @@ class AppTable:
 
     @cached_property
     def internal_cells(self) -> tuple[str, ...]:
-        """The replicated cells that are not columns of the file."""
+        """The replicated cells that are not columns of the file.
+
+        They hold the row that each foreign key means, exemptions from the profile's unique rules, and the values that a
+        merged row has passed on.
+        """
         marks = [*(each.cell for each in self.undeclared), *([MERGED] if self.merges else [])]
         return (*(each.cell for each in self.references), *dict.fromkeys(marks))
 
     def is_merged(self, claims: Sequence[bytes], others: Sequence[bytes]) -> bool:
-        """Return whether a `merge` rule makes one row of two with these claims."""
+        """Return whether two rows, given by their claims, clash under a profile rule that merges them into one."""
         return any(each.claim_in(claims) in others for each in self.merges)
 
     def key_of(self, row: Mapping[str, Any]) -> tuple[Any, ...]:
@@ -303,7 +311,7 @@ def same_after_conversion(one: Any, other: Any) -> bool:
 
 
 def is_time_or_random(value: Any) -> bool:
-    """Return whether a value looks like one that a program makes differently on each device."""
+    """Return whether a value looks like a timestamp or a random id, which would differ between devices."""
     if isinstance(value, str):
         return _GENERATED.fullmatch(value) is not None
     return len(value) >= _RANDOM_BYTES if isinstance(value, bytes) else value is not None and abs(value) >= _LARGE
@@ -326,6 +334,7 @@ def _comparable(value: Any, collation: str) -> Any:
 
 def as_integer(value: Any) -> Any:
     """Convert a value as an integer key does, which takes '7' and 7.0 for 7."""
+    # Up to 18 digits always fit in 64 bits.
     if type(value) is str and value.isascii() and value.isdigit() and len(value) <= 18:
         return int(value)
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value

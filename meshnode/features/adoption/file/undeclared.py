@@ -10,6 +10,8 @@ Everything here is a guess, so it only ever leads to a question. The clues, stro
 A column with one of the first two is not tried against other tables. Small integers are keys of almost every table,
 so by themselves they count only in bulk or under an index, and never make a likely answer. Nor does a
 clue that fits several tables equally.
+
+A *suspect* is a column with a clue. A *plausible* clue is worth a question, and a *likely* one is the suggested answer.
 """
 
 from __future__ import annotations
@@ -124,12 +126,12 @@ class Suspects:
         For the tables in `only_if_likely`, a suspect counts only if that table is its likely parent.
         """
         return [
-            each
-            for each, _ in self._found
+            suspect
+            for suspect, _ in self._found
             if any(
-                self._holds(each, keys[parent])
-                for parent in each.parents
-                if parent in keys and (parent == each.likely or parent not in only_if_likely)
+                self._holds(suspect, keys[parent])
+                for parent in suspect.parents
+                if parent in keys and (parent == suspect.likely or parent not in only_if_likely)
             )
         ]
 
@@ -156,8 +158,9 @@ class Suspects:
             for column, declared_type in table.types.items():
                 name = f"{table.name}.{column}"
                 if fold_case(column) in table.declared or column in stated or _NEVER_A_KEY.search(declared_type):
-                    continue
+                    continue  # already a known reference, or a type such as DATE or REAL
                 seen = {*table.sample.get(column, ()), *islice(self._incoming.get(name, ()), _SAMPLE_ROWS)}
+                # `_NO_ROW` has the values that applications write instead of null, such as 0 and -1.
                 values = sorted((each for each in seen - _NO_ROW if type(each) in (int, str, bytes)), key=repr)
                 yield _Column(table, column, ColumnName(column), set(values[:_SAMPLE_VALUES]))
 
@@ -170,6 +173,7 @@ class Suspects:
         is_primary = table.is_primary and column.name == table.key
         if is_primary and (naming.abbreviates(table.naming) or naming.match(table.naming)):  # the table's own id
             return {}
+        # The tables with whose key a trigger or view compares this column.
         compared = self._comparisons.get((table.name, fold_case(column.name)), {})
         for name, parent in self._tables.items():
             match = naming.match(parent.naming, is_own=parent is table)
@@ -179,21 +183,24 @@ class Suspects:
             can_be_parent = parent.key or (naming.is_id and parent is not table)
             if name not in compared and not (match and can_be_parent):
                 continue
-            keys = self._keys_among(parent, {*map(as_integer, values), *values})
+            matching_keys = self._keys_among(parent, {*map(as_integer, values), *values})
             if values and parent.key:
-                is_plausible, is_likely = bool(keys), 2 * len(keys) >= len(values)
+                is_plausible, is_likely = bool(matching_keys), 2 * len(matching_keys) >= len(values)
             else:  # with no values to check, `album_id` is clear enough, but `discogs_album_id` is not
                 is_clear = match >= Match.MODEL and (naming.is_id or (match is Match.WHOLE and not naming.is_plural))
                 is_plausible = is_likely = (name in compared or is_clear) and _is_comparable(column, parent)
-            evidence = [compared.get(name, ""), "its name" * bool(match), _matches_text(keys, values, parent)]
-            clues[name] = _Clue((is_likely, name in compared, match, len(keys)), evidence, is_likely, is_plausible)
+            evidence = [compared.get(name, ""), "its name" * bool(match), _matches_text(matching_keys, values, parent)]
+            clues[name] = _Clue(
+                (is_likely, name in compared, match, len(matching_keys)), evidence, is_likely, is_plausible
+            )
         return clues
 
     def _value_clues(self, column: _Column) -> dict[str, _Clue]:
         """Return the clues for a column whose name points to no table, by table."""
         table = column.table
         if table.is_primary and column.name == table.key:
-            return {}
+            return {}  # a primary key overlaps other tables' keys by chance
+        # The tables of migration tools are never parents.
         keyed = (each for each in self._tables.values() if each.key and not ledgers.has_tool_name(each.name))
         parents = (each for each in keyed if (each, each.key) != (table, column.name))
         judge = self._role_clue if column.naming.is_role else self._value_clue
@@ -209,10 +216,12 @@ class Suspects:
         if values:
             is_likely = len(keys) == len(values) or any(map(_is_rare, keys))
         else:
+            # No values yet, so only a name like `nid` for `notes` counts.
             is_likely = naming.abbreviates(parent.naming) and "int" in table.types[column.name]
         siblings = ("".join(split_words(each)).removesuffix("id") for each in table.types)
         if not {naming.type_column, "contenttype"}.isdisjoint(siblings):  # as `entity_type` beside `entity_id`
             is_likely, evidence = False, [*evidence, "but another column may say which table it means"]
+        # As `order_items` is to `orders`.
         is_related = parent is not table and not parent.naming.stems.isdisjoint(table.naming.words)
         score = (is_likely, len(keys), naming.suggests(parent.naming), is_related, parent is not table)
         return _Clue(score, evidence, is_likely, is_plausible=bool(keys))
@@ -253,7 +262,7 @@ class Suspects:
             return set()
         found = values & parent.sample.get(parent.key, set())
         found |= {each for each in values if each in self._hidden.get(parent.name, ())}
-        if not parent.is_complete:
+        if not parent.is_complete:  # the sample lacks some rows
             found |= values.intersection(_present(self._db, parent.name, parent.key, values - found))
         return found
 
@@ -265,14 +274,16 @@ class Suspects:
 
 
 def _best(column: _Column, clues: Mapping[str, _Clue]) -> tuple[Suspect, bool]:
-    """Return a column as a suspect, and whether it is plausible."""
+    """Return a column as a suspect with its best parent first, and whether that is plausible. `clues` are by table."""
     parents = sorted(clues, key=lambda name: (clues[name].is_plausible, clues[name].score), reverse=True)
     best = clues[parents[0]]
     tied = [name for name in parents[1:] if clues[name].score == best.score]
     evidence = filter(None, [*best.evidence, f"it fits {' and '.join(tied[:3])} as well" * bool(tied)])
-    likely = parents[0] if best.is_likely and not tied else ""
-    equals = (parents[0], *tied) if best.is_likely and tied else ()
-    return Suspect(column.table.name, column.name, (*parents,), likely, ", ".join(evidence), equals), best.is_plausible
+    likely_parent = parents[0] if best.is_likely and not tied else ""
+    equally_likely = (parents[0], *tied) if best.is_likely and tied else ()
+    return Suspect(
+        column.table.name, column.name, (*parents,), likely_parent, ", ".join(evidence), equally_likely
+    ), best.is_plausible
 
 
 def _matches_text(keys: Collection[Any], values: Collection[Any], parent: _Table) -> str:
@@ -285,7 +296,7 @@ def _is_rare(value: Any) -> bool:
 
 
 def _is_comparable(column: _Column, parent: _Table) -> bool:
-    """Return whether the declared types allow a column to hold a table's keys."""
+    """Return whether a column has the affinity of a table's key. NUMERIC, or no declared type, fits any."""
     types = (column.table.types[column.name], parent.types.get(parent.key or "", ""))
     return len({affinity_of(each, strict=False) for each in types if each} - {Affinity.NUMERIC}) <= 1
 
@@ -310,7 +321,7 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
         (name,),
     ).fetchall()
     indexed = {*primary, *(column for column, _ in indexes)}
-    unique = [column for column, is_alone in indexes if is_alone and column in types]
+    unique = [column for column, is_unique_alone in indexes if is_unique_alone and column in types]
     # Without a primary key, take a unique column, or else one called `id`.
     keys = (
         primary or [*unique, *(column for column in types if fold_case(column) == "id" and column not in indexed)][:1]
@@ -324,8 +335,9 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
         declared={fold_case(column) for key in foreign_keys.declared(db, name) for column in key.columns},
         indexed=indexed,
     )
+    # Values that are too long to be keys are read as null.
     short = ", ".join(f"CASE WHEN length({quote(each)}) <= {_KEY_LENGTH} THEN {quote(each)} END" for each in types)
-    with suppress(sqlite3.OperationalError):  # as in `_present`
+    with suppress(sqlite3.OperationalError):  # reading it may need the application's own collation
         sample = db.execute(f"SELECT {short} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}").fetchall()  # noqa: S608
         table.sample = {column: {row[at] for row in sample} for at, column in enumerate(types)}
         table.is_complete = len(sample) < _SAMPLE_ROWS

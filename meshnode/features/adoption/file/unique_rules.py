@@ -23,7 +23,8 @@ def with_rules(tables: Mapping[str, AppTable], profile: Profile) -> dict[str, Ap
         name: _with_stated(table, profile.table(name), (each.target for each in references if each.parent == name))
         for name, table in tables.items()
     }
-    # A key that includes a renumbered one needs a token too. Under one parent, it still means one row.
+    # A key that includes a parent's renumbered key changes with it. Two rows with the same such key under the same
+    # parent are still one row, so by default they merge.
     while children := [each for each in ruled.values() if not each.has_moving_key and _inherits_key(each, ruled)]:
         for table in children:
             key, *others = table.uniques
@@ -37,6 +38,7 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
 
     `targets` are the indexes that other tables refer to.
     """
+    # Skip rules on columns that this version of the table lacks.
     rules = [each for each in stated.unique if {*each.columns, *each.where} <= {*table.names}]
     if stated.ids is Ids.DENSE and table.rowid_key:
         rules.append(UniqueRule(table.key_names, OnClash.RENUMBER))
@@ -45,6 +47,7 @@ def _with_stated(table: AppTable, stated: TableProfile, targets: Iterable[Unique
     # refer to, because such a reference would not say which of the two rows to follow.
     fixed = {name for each in targets if not each.is_key for name in each.columns or ()}.difference(table.key_names)
     fixed.update(name for each in table.references for name in each.columns)
+    # Columns such as modification times. Rows that differ only in these are one row, and are not renumbered.
     latest = tuple(name for name in table.columns if stated.merge.get(name) is MergeRule.LATEST)
     for rule in rules:
         action: dict[str, Any] = {"on_clash": rule.on_clash}

@@ -5,6 +5,8 @@ updates, then inserts. A row that takes another's unique value is deleted and in
 values. Its local columns are read beforehand and put back afterwards.
 
 The file may still reject a row, for example in a trigger. The caller then rolls back, and plans again without it.
+
+Such an edit *moves* the row. *Local* columns are those that do not sync. A *loose* key is one that no index enforces.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ class Edit(NamedTuple):
     local: Values | None = None  # what the row has had in the columns that do not sync
 
     def in_file(self) -> Edit:
-        """Return the edit with its paths as the file has them, which is how it must be written."""
+        """Return the edit with each `<root>/...` path expanded to this device's folder, as it must be written."""
         if not self.table.paths:
             return self
         rows = (self.before, self.after, self.successor, self.predecessor)
@@ -93,9 +95,10 @@ def _replacement(db: sqlite3.Connection, edit: Edit) -> Values | None:
     """Return the row that inherits the unsynced columns of one that an edit deletes from the file, or None."""
     if edit.after:
         return edit.after if edit.moves else None  # it is deleted and inserted again, or else only updated
-    # A table's only row holds settings, and stays the same row when a new file takes the mesh's.
-    second = f"SELECT 1 FROM {edit.table.quoted} LIMIT 1 OFFSET 1"  # noqa: S608
-    return edit.before if edit.deleted and not db.execute(second).fetchall() else edit.successor
+    # A table's only row holds settings, and stays the same row when the mesh's replaces that of a new file.
+    # Otherwise it is the `successor`, the row that takes over this one's references, if any.
+    second_row = f"SELECT 1 FROM {edit.table.quoted} LIMIT 1 OFFSET 1"  # noqa: S608
+    return edit.before if edit.deleted and not db.execute(second_row).fetchall() else edit.successor
 
 
 def _execute(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> int:
@@ -104,6 +107,7 @@ def _execute(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> int:
         return db.execute(sql, values).rowcount
     except sqlite3.OperationalError as error:
         is_unknown = newer_sqlite.is_unknown_format(error) or newer_sqlite.may_be_jsonb(error, values)
+        # The error looks like the row's fault, but a statement that does not even compile would fail for any row.
         if is_row_level(error) and (is_unknown or not _compiles(db, sql, values)):
             raise newer_sqlite.NewerSqliteError(db.execute("PRAGMA database_list").fetchall()[0][2], error) from error
         raise
@@ -131,17 +135,18 @@ def _update(db: sqlite3.Connection, edit: Edit) -> None:
     before = edit.before or {}
     after = edit.after or {}
     names = differing(before, after, table.names)
-    if not names:  # the mesh has another form of the same path
+    if not names:  # only a path's form in the mesh has changed, between absolute and relative
         return
     is_rekeyed = table.has_loose_key and table.key_of(before) != table.key_of(after)
-    own = read_local(db, edit, [table.rowid]) if is_rekeyed else {}
+    old_rowid = read_local(db, edit, [table.rowid]) if is_rekeyed else {}
     if not _assign(db, table, before, {name: after.get(name) for name in names}):
-        _insert(db, edit)  # REPLACE removed it through its rowid, which fires no trigger
-    elif own:
-        _put_first(db, edit, own[table.rowid])
+        _insert(db, edit)  # the row is missing: the application's REPLACE removed it without firing a trigger
+    elif old_rowid:
+        _put_first(db, edit, old_rowid[table.rowid])
 
 
 def _insert(db: sqlite3.Connection, edit: Edit) -> None:
+    """Insert the edit's row. Its local columns get their former values, or blanks where NOT NULL requires them."""
     table = edit.table
     local = {**table.blanks, **(edit.local or {})}
     values = [*map((edit.after or {}).get, table.names), *local.values()]

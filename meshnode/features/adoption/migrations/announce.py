@@ -55,8 +55,11 @@ def end_migration(workspace: Workspace, written_ms: int) -> None:
 
 
 def announce_tables(workspace: Workspace, options: FileOptions, creations: Mapping[str, Creation]) -> None:
-    """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed."""
-    carrier = _profile_carrier(workspace, options)
+    """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed.
+
+    `creations` has, by name, the SQL and identity of each table that the application created at run time.
+    """
+    carrier = _profile_carrier(workspace, options)  # only one definition includes the profile
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
         if no not in workspace.tables:
             announce_removal(workspace.context, workspace.tx, no)
@@ -93,8 +96,8 @@ def _profile_carrier(workspace: Workspace, options: FileOptions) -> int | None:
         table_class = workspace.context.tables.numbered(workspace.tx, no).table_class
         return table_class is not TableClass.SHARED, table_class is not TableClass.RAW, no
 
-    own = (no for no, table in workspace.tables.items() if table.app.name not in options.created)
-    return min(own, key=narrowness, default=None)
+    app_tables = (no for no, table in workspace.tables.items() if table.app.name not in options.created)
+    return min(app_tables, key=narrowness, default=None)
 
 
 def _definition(
@@ -105,6 +108,7 @@ def _definition(
     `answers` has what the user has said about the tables that columns refer to without a foreign key.
     """
     app = table.app
+    # The token is an extra key column that tells apart two devices' rows with the same automatic id.
     key = [*map(_name_and_type, app.key), *([ColumnDefinition(table.token, "INTEGER")] if table.token else [])]
     others = [
         replace(
@@ -131,7 +135,7 @@ def _definition(
         references=tuple(
             ForeignKey(each.columns, each.parent, each.parent_columns, each.on_delete or _NO_ACTION)
             for each in app.references
-            if not each.is_alternative
+            if not each.is_alternative  # SQL cannot express a choice of several parents
         ),
         answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,

@@ -32,14 +32,20 @@ class Conversions:
         self._provenance = workspace.provenance(self._table)
 
     def yields_to_file(self, column: str, rank: Rank, value: Any, shown: Values) -> bool:
-        """Return whether a migration wrote `value`, from no edit beyond the row that the file has `shown`."""
+        """Return whether the file's value may silently replace `value`, which the event `rank` wrote.
+
+        It may if a migration produced `value`, from no edit that is missing in `shown`, the row as the file had it.
+        """
         # A filler holds no edit, but any other result of a migration may be a converted one.
         if self._provenance.is_filler(column, rank, value):
             return True
         return self._provenance.is_generated(column, rank, value) and self.started_from(column, rank, shown)
 
     def yields_to_event(self, column: str, rank: Rank, value: Any, rival: Rank) -> bool:
-        """Return whether a migration wrote `value`, from no edit that the concurrent write `rival` had missed."""
+        """Return whether the concurrent write `rival` may silently replace `value`, which the event `rank` wrote.
+
+        It may if a migration produced `value`, from no edit that the rival's author had missed.
+        """
         if self._provenance.is_filler(column, rank, value) or self.was_reproduced(column, rank, value, rival):
             return True
         return self._provenance.is_generated(column, rank, value) and self.shares_input(column, rank, rival)
@@ -57,28 +63,29 @@ class Conversions:
         return any(came_with_migration(each.rank) and same_value(each.cells[column], value) for each in replaced)
 
     def started_from(self, column: str, rank: Rank, shown: Values) -> bool:
-        """Return whether a migration's event converted no edit that this version of the row lacks."""
+        """Return whether the row version `shown` includes every edit that the migration's event `rank` converted."""
         # The latest write with the shown value tells which edits that version includes.
         equal = [each for each in self._upserts(column) if same_value(each.cells[column], shown.get(column))]
         return self._has_seen_input(column, rank, equal[0] if equal else None)
 
     def is_lost_value(self, rank: Rank) -> bool:
-        """Return whether an event only keeps a value that had lost before it was signed."""
+        """Return whether an event is an annotation, which records a losing value without writing the cell."""
         return rank in self._writes and self._writes[rank].kind is Kind.ANNOTATION
 
     def _has_seen_input(self, column: str, rank: Rank, viewer: Write | None) -> bool:
         """Return whether the write `viewer` includes every edit that the migration's event at `rank` started from.
 
-        The answer is no if the log may be incomplete.
+        `viewer` is None for a value in this device's file that matches no logged write. The answer is no if the log may
+        be incomplete.
         """
-        result, ranks = self._writes.get(rank), self._stored.state.columns
-        if result is None or result.kind is not Kind.UPSERT:
+        converted, ranks = self._writes.get(rank), self._stored.state.columns
+        if converted is None or converted.kind is not Kind.UPSERT:
             return False
         inputs = [
             each
             for each in self._upserts(column)
-            if each is not result
-            and _includes(result, each, column)
+            if each is not converted
+            and _includes(converted, each, column)
             and not self._provenance.is_generated(column, each.rank, each.cells[column])
         ]
         if self._may_lack_events(inputs[0].rank if inputs else min(self._writes), rank):
@@ -100,6 +107,7 @@ class Conversions:
         return any(cut.issued >= hlc_of_rank(before) and cut.until_ms >= written_ms(after) for cut in cuts)
 
     def _upserts(self, column: str) -> list[Write]:
+        """Return the row's writes to a column that are still in the log, latest first."""
         writes = self._writes.values()
         return [each for each in writes if each.kind is Kind.UPSERT and each.is_logged and column in each.cells]
 

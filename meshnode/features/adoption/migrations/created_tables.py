@@ -6,6 +6,8 @@ row on every device.
 
 The author's version changes say which tables were created together with which events, and those changesets wait. That
 does not cover tables from before adoption or from an earlier release, so a row that names a missing table waits too.
+
+A *changeset* is the events of one application transaction. A row's *base* is the version that the file last had.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class TableWaits:
         self._created: set[str] = set()  # missing tables that a member created together with some events
         self._defined: set[str] = set()  # missing tables that another device's copy of this file has
         self._identifiers: dict[int, dict[str, str]] = {}
-        if options.check_versions:
+        if options.check_versions:  # `--no-version-check` also turns these waits off
             lacking = (name for name in workspace.mesh.versions.created if fold_case(name) not in present)
             self._created = set(filterfalse(options.profile.is_local, lacking))
             self._defined = set(filterfalse(options.profile.is_local, self._tables_elsewhere(options.schema, present)))
@@ -56,7 +58,10 @@ class TableWaits:
         return bool(self._created or self._defined)
 
     def delays_changeset(self, rows: Iterable[RowId]) -> bool:
-        """Return whether one of these rows was written together with a table that the file lacks."""
+        """Return whether one of these rows was written together with a table that the file lacks.
+
+        If so, add that table to `awaited`.
+        """
         if not self._created:
             return False
         for table, stored in filter(None, map(self._load_if_changed, rows)):
@@ -77,7 +82,7 @@ class TableWaits:
         """Return whether a changed row's key or text names a missing table, as the id 7 in `fields` names `field_7`."""
         changed = self._load_if_changed(row)
         if changed is None or not changed[1].whole:
-            return False
+            return False  # unchanged, deleted, or only the remains of a deleted row
         table, stored = changed
         identifiers, values = self._identifiers_in(table), stored.values
         texts = (value for value in map(values.get, table.app.columns) if isinstance(value, str))
@@ -97,12 +102,13 @@ class TableWaits:
         if table is None or stored is None:
             return None
         base = base_rows.get(tx, row)
-        if base is None:
+        if base is None:  # the file lacks the row, so a delete changes nothing
             return (table, stored) if stored.state.exists else None
         is_same = stored.state.exists and not differing(base.values, stored.values, table.app.columns)
         return None if is_same else (table, stored)
 
     def _identifiers_in(self, table: BoundTable) -> dict[str, str]:
+        """Map the values by which a row of this table may name a missing table to that table. Cached."""
         if table.no not in self._identifiers:
             self._identifiers[table.no] = identifiers_in(table.app.name, self._created | self._defined)
         return self._identifiers[table.no]
@@ -135,13 +141,16 @@ def identifiers_in(table: str, others: Iterable[str]) -> dict[str, str]:
 
 
 def check_moved_ids(state: FileState, table: str, moved: Iterable[object]) -> None:
-    """Raise QuestionError if a merge gives another id to the row that one of the file's own tables is named after."""
+    """Raise QuestionError if `--existing merge` would renumber a row after which a table is named.
+
+    `moved` has the ids of `table` that would change. If row 7 of `fields` did, `field_7` would belong to the wrong row.
+    """
     is_first_capture = state.table_names is None
     if state.existing is not Existing.MERGE or not is_first_capture:
         return
     # A table with one origin was created only here, and has not been joined with a member's.
-    own = (name for name, each in state.runtime_tables.items() if each.objects and len(each.origins) == 1)
-    named = identifiers_in(table, own)
+    created_here = (name for name, each in state.runtime_tables.items() if each.objects and len(each.origins) == 1)
+    named = identifiers_in(table, created_here)
     if found := sorted(named[str(each)] for each in moved if str(each) in named):
         raise about_table_named_by_id(found[0], table)
 

@@ -22,14 +22,17 @@ RUN_APPLICATION: Final = (
 
 
 def missing_tables(workspace: Workspace, schema: str, taken: Collection[str]) -> list[str] | None:
-    """Return the statements that create the mesh's other tables, or None if only the application can create them."""
+    """Return the statements that create the mesh's other tables, or None if only the application can create them.
+
+    `taken` has the names that the file already uses.
+    """
     context = workspace.context
     statements = []
     names = set(map(fold_case, taken))
     for (its_schema, name), table in workspace.mesh.tables.items():
         entry = context.tables.entry(workspace.tx, its_schema, name)
         if its_schema != schema or not entry.registered or entry.no in context.adopted:
-            continue
+            continue  # another schema, not replicated here, or already in an adopted file
         sources = [each for each in table.in_files() if each[0] != context.site]
         # The application would run its migrations on tables that exist already.
         if any((version := table.version_at(site)) and (version.number or version.steps) for site, _, _ in sources):
@@ -43,6 +46,10 @@ def missing_tables(workspace: Workspace, schema: str, taken: Collection[str]) ->
 
 
 def _create_table(definition: TableDefinition, file: FileTable) -> str:
+    """Build CREATE TABLE from a member's definition, without the node's internal columns.
+
+    The definition is untrusted, so constraints on columns that it lacks are left out.
+    """
     key = [each.name for each in definition.key if not is_internal(each.name)]
     columns = [each for each in (*definition.key, *definition.columns) if not is_internal(each.name)]
     known = {each.name for each in columns}

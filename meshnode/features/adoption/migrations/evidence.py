@@ -67,6 +67,8 @@ def record_rewrites(
     changes = defaultdict[str, _ColumnChange](_ColumnChange)
     has_edits = False
     inserted = 0
+    # These rows have captured changes that are not signed yet. `written` columns are known to be the application's
+    # edits, while `unproven` ones may be a migration's.
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             has_edits |= bool(base.unsigned.written)
@@ -122,7 +124,7 @@ def find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Seque
 
 
 def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> None:
-    """Remember when the new columns were filled, and whether every row has the filler.
+    """Remember that the new columns were filled by `until_ms`, and whether every row has the filler.
 
     Rows with other changes may have been edited since, so they count only if there are no others.
     """
@@ -131,17 +133,18 @@ def record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> No
     # Both are counted separately for edited and unedited rows.
     rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
     for base in _shown_rows(workspace, table) if fillers else ():
-        change, view = base.unsigned or Unsigned(Action.UPDATE), base.file_row
-        if change.action is Action.UPDATE:
+        change, file_row = base.unsigned or Unsigned(Action.UPDATE), base.file_row
+        if change.action is Action.UPDATE:  # an inserted or deleted row says nothing about the filler
             is_edited = not {*change.written, *change.unproven}.issubset(binding.added)
             rows[is_edited] += 1
-            filled.update((is_edited, name) for name, value in fillers.items() if same_value(view.get(name), value))
+            filled.update((is_edited, name) for name, value in fillers.items() if same_value(file_row.get(name), value))
     all_edited = not rows[False]
     found = {name: (until_ms, rows.total() > 1 and filled[all_edited, name] == rows[all_edited]) for name in fillers}
     bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, filled={**binding.filled, **found}))
 
 
 def _shown_rows(workspace: Workspace, table: BoundTable) -> Iterator[BaseRow]:
+    """Yield the store's record of each row that is in the file, and not hidden by a conflict."""
     after = b""
     while page := base_rows.page(workspace.tx, table.no, after, _PAGE_ROWS):
         yield from (base for _, base in page if not base.hidden)
