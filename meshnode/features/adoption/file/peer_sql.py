@@ -97,7 +97,7 @@ def drop(db: sqlite3.Connection, table: str) -> None:
 def _schema(db: sqlite3.Connection) -> Iterator[tuple[str, str, str, str]]:
     """Yield the type, name, table and SQL of the application's objects: tables first, and then by age."""
     rows = db.execute("SELECT type, name, tbl_name, sql FROM main.sqlite_master ORDER BY type <> 'table', rowid")
-    # Not automatic indexes, or text that is not UTF-8.
+    # Skip automatic indexes, which have no SQL, and text that is not UTF-8.
     readable = (row for row in rows.fetchall() if all(isinstance(each, str) for each in row))
     return (row for row in readable if not fold_case(row[1]).startswith(_RESERVED))
 

@@ -85,23 +85,19 @@ def move(db: sqlite3.Connection, roots: Roots, synced: Sequence[AppTable]) -> No
                 continue
             ((encoding,),) = db.execute("PRAGMA encoding").fetchall()
             db.create_function("meshnode_moved", 2, partial(_moved, old, root, encoding))
-            synced_table = by_name.get(table)
-            distinct_keys = synced_table and app_file.count_rows(db, synced_table)
+            app = by_name.get(table)  # None if the table does not sync
+            distinct_keys = app and app_file.count_rows(db, app)
             try:
                 _update(db, table, column)
-                if (
-                    synced_table and app_file.count_rows(db, synced_table) != distinct_keys
-                ):  # a profile's key may have no index
+                if app and app_file.count_rows(db, app) != distinct_keys:  # a profile's key may have no index
                     raise sqlite3.IntegrityError(f"a key of table {table!r} would repeat")
             except sqlite3.IntegrityError as error:
                 raise PathsClashError(
                     f"the root {root.name!r} cannot be set to {root.folder} yet ({error}): if two rows would name one "
                     "file, remove one of them in the application"
                 ) from error
-            if synced_table and column in synced_table.key_names:  # uncaptured notes name the row by its old path
-                _update(
-                    db, "meshnode_notes", f"k{synced_table.key_names.index(column)}", f"tbl = {synced_table.number}"
-                )
+            if app and column in app.key_names:  # uncaptured notes name the row by its old path
+                _update(db, "meshnode_notes", f"k{app.key_names.index(column)}", f"tbl = {app.number}")
     record(db, roots)
 
 
