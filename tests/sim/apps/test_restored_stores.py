@@ -95,10 +95,11 @@ def test_a_row_that_was_deleted_after_a_forgotten_release_returns_with_a_conflic
 def test_a_released_file_is_not_compared_with_the_positions_of_a_rebuilt_log():
     async def script(mesh):
         a, b = mesh.members
-        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1'), (2, 'v2')")
+        await mesh.execute(b, "INSERT INTO t0 (id, a) VALUES (1, 'v1'), (2, 'v2')")
         await act(mesh, b, "sync", "release")
         await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
         await b.stop()
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES (3), (4), (5)")  # these arrive before b's own rows
         home = Home(b.home)
         with closing(sqlite3.connect(home.database_path)) as db:
             db.execute("DROP TABLE meshnode_log")
