@@ -81,11 +81,12 @@ def _next_unused(tx: Tx, now_ms: int) -> int | None:
         return None
     needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
     # A file that is not being captured may have a row for an attachment that no event has referred to yet.
-    is_paused = any(file.state.problem for file in adopted_files.read_all(tx))
+    files = adopted_files.read_all(tx, released=True)
+    has_unread_file = any(file.state.problem or file.state.released for file in files)
     for number, hash_, size, kept_until_ms in unreferenced:
         # An upload sets this time, and the first event that refers to the blob clears it.
         was_never_referenced = bool(kept_until_ms)
-        if Blob(hash_, size) not in needed and not (was_never_referenced and is_paused):
+        if Blob(hash_, size) not in needed and not (was_never_referenced and has_unread_file):
             return int(number)
     return None
 

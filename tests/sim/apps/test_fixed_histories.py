@@ -294,3 +294,14 @@ def test_a_device_can_introduce_itself_to_a_member_that_dials_it():
 def test_a_converted_edit_stays_in_its_conflict():
     outcome = play(migration_converts_an_edit_that_is_in_conflict, "migrations")
     assert outcome.findings == []
+
+
+def test_an_attachment_in_a_released_file_is_kept_until_it_is_adopted_again():
+    async def script(mesh):
+        a, _ = mesh.members
+        await act(mesh, a, "release")
+        attachment = mesh.history.issue(str(await a.node.add_attachment(b"v0", name="v0")))
+        await mesh.execute(a, f"INSERT INTO t0 (id, a) VALUES (1, '{attachment}')")
+        await act(mesh, a, "days_pass", "days_pass")
+
+    assert play(script).findings == []
