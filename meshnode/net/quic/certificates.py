@@ -60,7 +60,7 @@ def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = 
     )
     if binding is not None:
         builder = builder.add_extension(x509.UnrecognizedExtension(BINDING_OID, binding), critical=False)
-    digest = None if isinstance(tls_key, ed25519.Ed25519PrivateKey) else hashes.SHA256()
+    digest = None if isinstance(tls_key, ed25519.Ed25519PrivateKey) else hashes.SHA256()  # Ed25519 has its own hash
     return builder.sign(tls_key, digest)
 
 
@@ -87,7 +87,7 @@ def _read_untrusted(certificate: x509.Certificate) -> tuple[bytes, bytes]:
         return spki_digest(public_key), extension.value
     except x509.ExtensionNotFound as error:
         raise refusal("certificate without a transport binding") from error
-    except TransportError:
+    except TransportError:  # one of the refusals above
         raise
     except Exception as error:
         raise refusal(f"the certificate cannot be read ({type(error).__name__})") from error

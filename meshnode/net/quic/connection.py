@@ -128,13 +128,13 @@ class Connection:
         self._process_events_untrusted()
         self._enforce_buffer_limits()
         if self.ending is None and self.quic.ending is not None:
-            self._end_from_event(self.quic.ending)
+            self._end_from_event(self.quic.ending)  # without waiting for aioquic's closing period
         if self.ending is None and self._control_backlog and self.quic.has_stream(_CONTROL):
             # The dialer has now opened the control stream, so the bytes that waited for it can go.
             backlog, self._control_backlog = bytes(self._control_backlog), bytearray()
             self._write(_CONTROL, backlog)
         if self.ending is None and self.sink is not None:
-            self.sink.progressed()
+            self.sink.progressed()  # acks may have freed send buffers
             self._side_streams.progressed()
         self._check_migration()
         self._driver.transmit()
@@ -218,7 +218,10 @@ class Connection:
         return self.ending is not None or self._deferred_close is not None or self.quic.closing_locally
 
     def close(self, code: CloseCode, reason: str) -> None:
-        """Transmit queued data, then close with an application close code."""
+        """Transmit queued data, then close with an application close code.
+
+        If the connection is already closing, the first code and reason stand.
+        """
         if self.ending is not None or self._deferred_close is not None or self.quic.ending is not None:
             return
         reason = reason.encode()[:LABEL_BYTES].decode(errors="ignore")
@@ -288,6 +291,7 @@ class Connection:
             self.sink.stream_opened_untrusted(self._opened_streams.pop(0))
 
     def _handle_untrusted(self, event: events.QuicEvent) -> None:
+        """Handle one of aioquic's events. Only side streams may be reset; the others last as long as the connection."""
         match event:
             case events.StreamDataReceived() | events.StreamReset() | events.StopSendingReceived() if is_side_stream(
                 event.stream_id
@@ -330,7 +334,7 @@ class Connection:
             self._opened_streams.append(opened)
 
     def _check_migration(self) -> None:
-        """Report a validated change of peer address, at most once per LINK_MOVE_S."""
+        """Adopt the peer's new address once QUIC has validated it, and tell the link, at most once per LINK_MOVE_S."""
         address = self.quic.proven_address
         if address is not None and address != self.address and self._loop.time() >= self._next_move_report_at:
             self.address, self._next_move_report_at = address, self._loop.time() + LINK_MOVE_S
@@ -343,10 +347,10 @@ class Connection:
             return
         if self.quic.kept_handshake_bytes > self._config.handshake_bytes:
             self.close(CloseCode.LIMIT, "a TLS message exceeds the size limit")
-        kept = self.quic.kept_packets
-        if kept > self._config.kept_packets:
+        unacknowledged = self.quic.kept_packets
+        if unacknowledged > self._config.kept_packets:
             self.close(CloseCode.LIMIT, "too many packets are unacknowledged")
-        elif kept <= self._config.kept_packets // 4:
+        elif unacknowledged <= self._config.kept_packets // 4:
             self._asked_for_ack = False
         elif not self._asked_for_ack:  # ack-only packets are not acknowledged unless a PING is added
             self._asked_for_ack = True

@@ -43,7 +43,7 @@ class Driver:
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
         """Receive one datagram. A parser exception closes only this connection."""
-        if self._close_flight:
+        if self._close_flight:  # we have sent our close, and the peer may have missed it
             self._repeat_close()
             return
         try:
@@ -93,6 +93,7 @@ class Driver:
             self._timer.set(at)
 
     def _on_timer(self) -> None:
+        """Let aioquic handle its due deadline, such as a retransmission or the idle timeout."""
         at = self._quic.get_timer()
         if at is None:
             return
@@ -101,7 +102,7 @@ class Driver:
             self._set_timer()
             return
         try:
-            self._quic.handle_timer(now=max(now, at))
+            self._quic.handle_timer(now=max(now, at))  # the event loop may fire slightly early
         except Exception:
             log_event(logger, logging.WARNING, LogEvent.TRANSPORT_FAULT, trace=True, work="a timer")
             self._on_fatal_error("internal error in the transport")

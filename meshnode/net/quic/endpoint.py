@@ -192,7 +192,7 @@ class Endpoint:
     def schedule(self, connection: Connection) -> None:
         """Have a connection processed once in the next turn, however often it is scheduled until then."""
         self._scheduled[connection] = None
-        if self._turn_due is None and not self._in_turn:
+        if self._turn_due is None and not self._in_turn:  # a running turn picks it up itself
             self._turn_due = self._loop.call_soon(self._run_turn)
 
     def add_connection_id(self, connection: Connection, connection_id: bytes) -> None:
@@ -229,6 +229,7 @@ class Endpoint:
     # --- Datagrams.
 
     def _received_untrusted(self, batch: list[Datagram]) -> None:
+        """Route datagrams to their connections, dropping those that have none, and then run one turn."""
         self.counts.datagrams_received += len(batch)
         self.counts.bytes_received += sum(len(data) for data, _ in batch)
         for data, address in batch:
@@ -244,7 +245,7 @@ class Endpoint:
         try:
             while self._scheduled:
                 connection, _ = self._scheduled.popitem()
-                if connection in self._connections:
+                if connection in self._connections:  # it may have been released since it was scheduled
                     self._process(connection)
         finally:
             self._in_turn = False
@@ -281,17 +282,17 @@ class Endpoint:
             return known
         if self.authenticator.is_at_handshake_limit(address[0]):
             return None  # a genuine client retransmits
-        entry = self._admission.admit_untrusted(header, len(data), address, self.authenticator.handshaking)
-        if entry is None:
+        admitted = self._admission.admit_untrusted(header, len(data), address, self.authenticator.handshaking)
+        if admitted is None:
             return None
         quic = MutualConnection(
             configuration=self._server_configuration,
             datagram_sizes=self._datagram_sizes(address),
-            original_destination_connection_id=entry.original_destination,
-            retry_source_connection_id=entry.retry_source,
+            original_destination_connection_id=admitted.original_destination,
+            retry_source_connection_id=admitted.retry_source,
         )
         connection = self._add_connection(quic, address, opened_by_us=False)
-        connection.address_proven = entry.retry_source is not None
+        connection.address_proven = admitted.retry_source is not None  # the peer answered a Retry
         self.add_connection_id(connection, header.destination_cid)
         self.authenticator.track_incoming(connection)
         return connection
@@ -304,7 +305,10 @@ class Endpoint:
         seconds: float,
         on_proven: Callable[[], None],
     ) -> Link:
-        """Connect to one resolved address, and return the link once both sides have accepted each other."""
+        """Connect to one resolved address, and return the link once both sides have accepted each other.
+
+        `on_proven` is called after the handshake, even if the link must then wait behind a duplicate.
+        """
         if self._closed:
             raise TransportError("the endpoint is closed", CloseCode.SHUTTING_DOWN)
         quic = MutualConnection(

@@ -33,6 +33,11 @@ _ALERTS: Final[Mapping[int, str]] = {
 
 def describe_quic_error(error: int) -> str:
     """Describe a QUIC error code, always including its number."""
-    known = _ALERTS.get(error - _TLS) if _TLS <= error < 2 * _TLS else _ERRORS.get(error)
+    # QUIC reports a TLS alert as its number plus `_TLS`.
+    description = _ALERTS.get(error - _TLS) if _TLS <= error < 2 * _TLS else _ERRORS.get(error)
     kind = f"TLS alert {error - _TLS}" if _TLS <= error < 2 * _TLS else f"QUIC error {error:#x}"
-    return f"{known} ({kind})" if known else f"connection aborted ({kind}); if the peer is yours, {_SAME_RELEASE}"
+    return (
+        f"{description} ({kind})"
+        if description
+        else f"connection aborted ({kind}); if the peer is yours, {_SAME_RELEASE}"
+    )

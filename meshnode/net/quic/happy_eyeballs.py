@@ -19,7 +19,11 @@ DialOne = Callable[[Address, float, Callable[[], None]], Awaitable[Link]]
 async def first_link(
     addresses: Sequence[Address], dial: DialOne, seconds: float, on_proven: Callable[[], None] | None
 ) -> Link:
-    """Return the first link established, or raise the last error. A refusal with a close code ends the race."""
+    """Return the first link established, or raise the last error. A refusal with a close code ends the race.
+
+    Attempts start a short time apart, and share the timeout `seconds`. `on_proven` is called when one has authenticated
+    the peer, which may be well before its link is ready.
+    """
     stagger_s = min(STAGGER_S, seconds / 2 / len(addresses))
     waiting = list(addresses)
     running: dict[asyncio.Future[Link], Address] = {}

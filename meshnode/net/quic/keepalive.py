@@ -44,7 +44,7 @@ class Keepalive:
         self._waiting.clear()
 
     def answered(self, number: int) -> None:
-        """Complete the PING that the peer acknowledged."""
+        """Complete the PING that the peer acknowledged. Nobody waits for a keep-alive, or for a PING that timed out."""
         answer = self._waiting.pop(number, None)
         if answer is not None and not answer.done():
             answer.set_result(True)

@@ -47,14 +47,14 @@ class PathSize:
         """Return the probe to send now, if any. It counts as lost after `timeout_s`."""
         if self._probe is not None and now >= self._deadline:
             self.probe_lost(self._probe)
-        if self._lost_probes >= TRIES:
+        if self._lost_probes >= TRIES:  # the next size is too large for the path
             self._end_search(now)
         if self._large_losses >= LOSSES:  # the size in use no longer gets through
             self._fall_back(now + AGAIN_S)
         if self._probe is not None or now < self._next_probe_at:
             return None
         size = next((size for size in self._sizes if size > self.size), None)
-        if size is None:
+        if size is None:  # the largest size is already in use
             self._next_probe_at = now + RAISE_S
             return None
         self._number += 1
@@ -81,17 +81,17 @@ class PathSize:
 
     def probe_lost(self, probe: Probe) -> None:
         """Count a lost probe. This is not a congestion signal (RFC 8899 §3)."""
-        if probe == self._probe:
+        if probe == self._probe:  # otherwise it has already timed out, or belongs to an earlier path
             self._probe = None
             self._lost_probes += 1
 
     def arrived(self, size: int) -> None:
-        """Record an acknowledged datagram. One as large as the lost ones rules out a black hole."""
+        """Record an acknowledged datagram. One as large as a lost one shows that size did not cause the losses."""
         if size >= self._smallest_lost:
             self._forget_losses()
 
     def lost(self, smallest: int) -> None:
-        """Record a group of lost datagrams. It suggests a black hole only if all were over 1,200 bytes."""
+        """Record lost datagrams by the size of the `smallest`. Size can be the cause only if it exceeds 1,200 bytes."""
         if smallest > DATAGRAM_BYTES:
             self._large_losses += 1
             self._smallest_lost = min(smallest, self._smallest_lost)

@@ -72,6 +72,7 @@ class QuicSideStream:
             self._unsent = memoryview(b"")
 
     def write_eof(self) -> None:
+        """End the outgoing direction, unless it has already ended or failed. Later writes raise TransportError."""
         if self._write_error is None:
             self._write_error = TransportError(STREAM_CLOSED)
             self._stream.sender.write(b"", end_stream=True)
@@ -79,6 +80,7 @@ class QuicSideStream:
             self._wake()
 
     def close(self) -> None:
+        """End the outgoing direction, discard unread data, and ask the peer to stop sending. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -105,7 +107,8 @@ class QuicSideStream:
 
     def handle_untrusted(self, event: StreamEvent) -> None:
         """Buffer the peer's data or note that it gave up the stream, and credit the connection's window."""
-        if not self._unread or not isinstance(event, events.StreamDataReceived):  # otherwise nobody waits for it
+        # A reader waits for data only while the buffer is empty. Resets and stops always wake waiters.
+        if not self._unread or not isinstance(event, events.StreamDataReceived):
             self._changed.notify()
         match event:
             case events.StreamDataReceived() if not self._closed:
@@ -153,8 +156,8 @@ class SideStreams:
         await self._changed.until(lambda: self._ending is not None or self._quic.may_open(self._next_id))
         if self._ending is not None:
             raise closed_error(self._ending)
-        stream_id, self._next_id = self._next_id, self._next_id + 4
-        self._quic.send_stream_data(stream_id, b"")
+        stream_id, self._next_id = self._next_id, self._next_id + 4  # the low two bits are the stream's type
+        self._quic.send_stream_data(stream_id, b"")  # makes aioquic create the stream
         stream = self._streams[stream_id] = QuicSideStream(self._quic, stream_id, self._wake)
         return stream
 

@@ -134,8 +134,11 @@ class Authenticator:
         self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
 
     def on_authenticated(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:
-        """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
-        dial = self._dials.get(connection)
+        """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it.
+
+        `own_spki` identifies this side's transport key, and is passed on to the link.
+        """
+        dial = self._dials.get(connection)  # None for an incoming connection
         if dial is not None and dial.expect_site not in (None, peer.site):
             self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "another site answers at that address")
         elif peer.site == self._own_site:
@@ -171,7 +174,7 @@ class Authenticator:
                 link.close(CloseCode.NOT_A_MEMBER, "the device is no longer a member")
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        """Forget a closed connection and fail its pending dial, if any."""
+        """Forget a closed connection and fail its pending dial. Without a link, count it as a failed handshake."""
         was_unadmitted = connection in self._unadmitted
         self._unadmitted.pop(connection, None)
         self._awaiting_confirmation.pop(connection, None)
@@ -198,8 +201,9 @@ class Authenticator:
             self._notices.post("handshake-failed", connection.host, f"{connection.host}: {ending.reason}")
 
     def _classify(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
-        """Classify a site. A joiner has no keyring, so it relies on the invite and pairing handshake (profile §10)."""
+        """Ask the node whether a site is a member, and refuse the site if that raises."""
         if alpn in PAIRING_ALPNS and opened_by_us:
+            # This node is joining and knows no members yet. The pairing handshake verifies the peer (profile §10).
             return Admission.UNKNOWN
         try:
             return self._admit(site, public_key, alpn)
@@ -250,7 +254,7 @@ class Authenticator:
     def _hand_over(self, link: Link) -> None:
         """Give a link to the node, or tell it that one it has is now live. Then complete the dial, if any."""
         try:
-            if link.handed_over:
+            if link.handed_over:  # as a non-member's link, which has since been admitted
                 link.on_live()
             else:
                 self._on_link(link)
@@ -271,6 +275,7 @@ class Authenticator:
             self._refuse(connection, peer, CloseCode.TWIN, "another running process uses this device's identity")
 
     def _refuse(self, connection: Connection, peer: AuthenticatedPeer | None, code: CloseCode, reason: str) -> None:
+        """Close a connection, post a notice and fail its dial. `peer` is None if it did not authenticate."""
         connection.close(code, reason)
         self._post_refused(connection, peer, code, reason)
         self._fail_dial(connection, code, reason, None if peer is None else peer.site)
@@ -278,6 +283,7 @@ class Authenticator:
     def _post_refused(
         self, connection: Connection, peer: AuthenticatedPeer | None, code: CloseCode, reason: str
     ) -> None:
+        """Post a notice of a refusal. It is rate-limited by site, or by host if the peer did not authenticate."""
         where = connection.host
         who = where if peer is None else f"{short_text(peer.site)} at {where}"
         kind = code.name.lower().replace("_", "-")

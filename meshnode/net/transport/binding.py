@@ -20,7 +20,10 @@ def spki_digest(public_key: ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey
 def authenticate_binding_untrusted(
     binding: bytes, mesh_id: bytes, transport: str, spki: bytes, instance: bytes
 ) -> AuthenticatedPeer:
-    """Return the site that bound the key `spki`, or raise TransportError with code `not-authenticated`."""
+    """Return the site that bound the key `spki`, or raise TransportError with code `not-authenticated`.
+
+    `instance` identifies the peer's process, and is only copied into the result.
+    """
     if len(binding) > RECORD_BYTES:
         raise refusal(f"the transport binding is too large: {len(binding)} bytes")
     try:

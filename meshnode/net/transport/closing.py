@@ -33,7 +33,7 @@ def describe_close(ending: CloseInfo) -> str:
     """Describe to the user why a connection ended."""
     if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
         return FULL_HERE if ending.local else PEER_FULL
-    if ending.unreachable:
+    if ending.unreachable:  # no handshake was completed, so nobody refused
         return ending.reason
     who = "closed by this node" if ending.local else "refused"
     code = "no reason given" if ending.code is None else ending.code.name.lower().replace("_", " ")

@@ -125,7 +125,7 @@ class Link:
 
     @property
     def reported_boot(self) -> bytes | None:
-        """The peer's boot id, even if its hello is still buffered awaiting handover."""
+        """The random id of the peer's current run, or None until its hello arrives. The node need not have read it."""
         if self._boot:
             return self._boot
         if self._before_handover is None:
@@ -245,7 +245,7 @@ class Link:
         """Deliver ordered stream bytes. An unadmitted peer may send only enough for an introduction."""
         if self.ending is not None or not self._within_bounds(control, events):
             return
-        if self._before_handover is not None:  # counted once it is handed over
+        if self._before_handover is not None:  # the node has no callbacks yet; `hand_over` delivers these later
             self._before_handover[0].extend(control)
             self._before_handover[1].extend(events)
             return
@@ -283,7 +283,7 @@ class Link:
         for waiter in self._drain_waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        if self._before_handover is None:
+        if self._before_handover is None:  # the node has the link
             try:
                 self.on_closed(ending.code, ending.reason, ending.local)
             except Exception:
@@ -306,7 +306,7 @@ class Link:
 
     def _deliver(self, callback: Callable[[bytes], None], data: bytes) -> None:
         """Pass received bytes to one of the node's callbacks, and close the link if it raises."""
-        if self.connection.closing:
+        if self.connection.closing:  # an earlier callback may have closed it
             return
         try:
             callback(data)

@@ -47,9 +47,9 @@ def decide(
     `overlapping` means that the newer link was dialed before the older was confirmed, so the peer may have seen them in
     the opposite order.
     """
-    if older_opened_by_us == newer_opened_by_us:
+    if older_opened_by_us == newer_opened_by_us:  # one side dialed both
         return Keep.AS_ACCEPTED if newer_opened_by_us and overlapping else Keep.NEWER
-    ours_wins = own_site < peer_site
+    ours_wins = own_site < peer_site  # the link that the smaller site id dialed is preferred
     return Keep.OLDER_IF_ALIVE if older_opened_by_us == ours_wins else Keep.NEWER_IF_ALIVE
 
 
@@ -142,6 +142,7 @@ class LinkRegistry:
 
     def _make_room(self, link: Link) -> bool:
         """Return whether the link fits the limit, evicting another if needed. If not, close it."""
+        # This is the new link's own site if it is no ring neighbour, or no other link can be spared.
         evicted = link_to_evict(self._own_site, self._live, link.site, self._limit)
         if evicted is None:
             return True
@@ -162,7 +163,10 @@ class LinkRegistry:
         farther.close(CloseCode.LIMIT, why)
 
     async def _resolve_duplicate(self, older: Link, newer: Link, keep: Keep) -> None:
-        """Resolve a duplicate. `keep` applies only if the older link is alive and is not a twin's (profile §7.5)."""
+        """Close one of two links to a site, or both if they lead to twins (profile §7.5).
+
+        `keep` is the preference. A link that fails its PING loses regardless.
+        """
         loop, ping_s = asyncio.get_running_loop(), self._config.duplicate_ping_s
         deadline = loop.time() + ping_s
         may_be_twins = older.instance != newer.instance  # they lead to different processes
@@ -209,7 +213,7 @@ class LinkRegistry:
         """Activate `newer` and end `older`, keeping its connection open until the twin check finishes."""
         connection = older.connection
         previous = self._replaced.pop(older.site, None)
-        if previous is not None:
+        if previous is not None:  # only one replaced connection per site stays open
             previous.close(CloseCode.DUPLICATE, _REPLACED)
         self._live.pop(older.site, None)
         older.live = False
@@ -224,13 +228,17 @@ class LinkRegistry:
         self._reconsider_standby(newer.site)
 
     async def _look_for_twin(self, connection: Connection, boot: bytes, newer: Link) -> None:
-        """Report a twin if the boot ids differ and the old connection still answers after 2 s (profile §8.8)."""
-        known = self._boot_waiters[newer] = asyncio.Event()
+        """Close a replaced `connection`, whose peer had the id `boot`, after checking for a twin (profile §8.8).
+
+        If `newer` has another boot id, the peer may just have restarted. It has a twin only if the old connection still
+        answers after `duplicate_ping_s`. Then `newer` is closed too.
+        """
+        boot_arrived = self._boot_waiters[newer] = asyncio.Event()
         loop = asyncio.get_running_loop()
         due = loop.time() + self._config.duplicate_ping_s
         code = CloseCode.DUPLICATE
         try:
-            await ChangeNotifier.wait(known, due - loop.time())
+            await ChangeNotifier.wait(boot_arrived, due - loop.time())
         finally:
             self._boot_waiters.pop(newer, None)
         if newer.boot is not None and newer.boot != boot:

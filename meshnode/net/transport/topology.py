@@ -21,15 +21,18 @@ def ring_neighbours(own: bytes, sites: Iterable[bytes]) -> frozenset[bytes]:
 
 
 def link_to_evict(own: bytes, linked: Collection[bytes], new: bytes, most: int) -> bytes | None:
-    """Return the site to drop when `new` connects: None if there is room, else the most distant site or `new`."""
+    """Return the site to drop when `new` connects, or None if fewer than `most` are linked.
+
+    Only a ring neighbour displaces another site, the most distant non-neighbour. Otherwise `new` itself is dropped.
+    """
     if len(linked) < most:
         return None
-    kept = ring_neighbours(own, (*linked, new))
-    others = [site for site in linked if site not in kept]
-    if new not in kept or not others:
+    neighbours = ring_neighbours(own, (*linked, new))
+    evictable = [site for site in linked if site not in neighbours]
+    if new not in neighbours or not evictable:
         return new
     steps = distances(own, (*linked, new))
-    return max(others, key=lambda site: (steps[site], site))
+    return max(evictable, key=lambda site: (steps[site], site))
 
 
 def excess_links(own: bytes, linked: Collection[bytes], most: int) -> list[bytes]:

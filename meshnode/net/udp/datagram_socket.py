@@ -58,16 +58,16 @@ async def resolve(
 ) -> list[Address]:
     """Resolve `host` to addresses in the format that this socket reports for incoming datagrams."""
     found = await (names or HostResolver()).resolve(host, port, seconds)
-    dual = sock.family == socket.AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+    is_dual_stack = sock.family == socket.AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     addresses: list[Address] = []
     for family, _, _, _, sockaddr in found:
         ip, ip_port = str(sockaddr[0]), int(sockaddr[1])
         if family == sock.family == socket.AF_INET:
             addresses.append((ip, ip_port))
-        elif family == sock.family and len(sockaddr) == 4:
+        elif family == sock.family and len(sockaddr) == 4:  # IPv6: host, port, flow label, scope
             # Zero the flow label to match incoming datagrams, because aioquic compares whole tuples.
             addresses.append((ip, ip_port, 0, int(sockaddr[3])))
-        elif family == socket.AF_INET and dual:
+        elif family == socket.AF_INET and is_dual_stack:
             addresses.append((_MAPPED + ip, ip_port, 0, 0))
     if not addresses:
         raise TransportError(f"{HostAddress(host, port).text()}: no address that this socket can reach")
@@ -135,7 +135,7 @@ class DatagramSocket:
         if self._closed:
             return True
         try:
-            if self._sources is not None:
+            if self._sources is not None:  # a wildcard socket replies from the address that the peer dialed
                 self._sources.send(data, address)
             else:
                 self._sock.sendto(data, address)
@@ -146,19 +146,20 @@ class DatagramSocket:
                 return False
             if len(self.send_errors) >= _ERRORS_KEPT:
                 self.send_errors.clear()
-            self.send_errors[address] = error.with_traceback(None)
+            self.send_errors[address] = error.with_traceback(None)  # to explain a dial that times out
         return True
 
     def send_all(self, flight: Sequence[Datagram]) -> list[int]:
         """Send datagrams in as few system calls as possible. Return the sizes of those that were too large."""
         refused = []
         for burst in bursts(flight):
+            # A burst that cannot go in one call is sent a datagram at a time.
             if len(burst) == 1 or not self._send_burst(burst):
                 refused += [len(data) for data, address in burst if not self.send(data, address)]
         return refused
 
     def _send_burst(self, burst: Sequence[Datagram]) -> bool:
-        """Send a burst in one system call. Return False if nothing was sent."""
+        """Send datagrams for one address in one GSO call. Return False if nothing was sent, as where GSO is off."""
         if sys.platform == "win32" or not self._segmentation.sends or self._closed:
             return False
         address = burst[0][1]
@@ -190,6 +191,7 @@ class DatagramSocket:
     def _drain(self) -> None:
         """Read the waiting datagrams, up to a limit, and pass them on as one batch."""
         batch: list[Datagram] = []
+        # Ancillary data gives a datagram's local address, and the segment size if GRO has joined several.
         read = (
             self._read_with_ancillary_untrusted
             if self._sources is not None or self._segmentation.receives

@@ -99,12 +99,14 @@ def split_datagrams_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags
     """Yield the datagrams of one read, or nothing if it was truncated and their boundaries are unknown."""
     if flags & _TRUNCATED:
         return
-    size = next((_native_int(value) for level, kind, value in ancillary if (level, kind) == (_SOL_UDP, _UDP_GRO)), 0)
-    if not 0 < size < len(data):
+    segment_bytes = next(
+        (_native_int(value) for level, kind, value in ancillary if (level, kind) == (_SOL_UDP, _UDP_GRO)), 0
+    )
+    if not 0 < segment_bytes < len(data):  # GRO joined nothing
         yield data
         return
-    for begin in range(0, len(data), size):
-        yield data[begin : begin + size]
+    for begin in range(0, len(data), segment_bytes):
+        yield data[begin : begin + segment_bytes]
 
 
 def _native_int(value: bytes) -> int:

@@ -47,6 +47,7 @@ class SourceAddresses:
                 self._sock.sendmsg([data], [(self._level, self._kind, pin)], 0, address)
                 return
             except OSError as error:
+                # The source address is not at fault.
                 if isinstance(error, BlockingIOError) or error.errno == errno.EMSGSIZE:
                     raise
                 del self._packet_info[address]
