@@ -142,7 +142,10 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
 
 
 def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False) -> Storage:
-    """Open the home's database, read-only without `key`. A writer first moves it out of an adopted file."""
+    """Open the home's database, read-only without `key`. `writes_paused` tells whether local writes must wait.
+
+    Earlier releases kept the node's tables inside an adopted application file. A writer first moves them out.
+    """
     if key is not None:
         finish_merge(home, key)  # in case a move into another mesh was interrupted
     if key is not None and _is_in_adopted_file(database_of(home, key)):

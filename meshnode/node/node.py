@@ -133,7 +133,7 @@ class Node(LocalNode):
         if self._entered:
             raise ClosedError("a Node can be entered only once: call Node.open() again")
         self._entered, self._runtime.loop = True, asyncio.get_running_loop()
-        if self._options.invite and not self.home.founded:
+        if self._options.invite and not self.home.founded:  # the home has no mesh yet
             await self._join()
         await asyncio.to_thread(self.home.prepare)
         self._lock = self._lock or await acquire_lock(
@@ -249,9 +249,9 @@ class Node(LocalNode):
         """Create a mesh in a new home, unless an interrupted join is pending there."""
         self.home.refuse_joining()
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
-        given = self._options.settings_of(self.home)
+        run_config = self._options.settings_of(self.home)
         await create_mesh(
-            self.home, name=(given and given.name) or self.home.config.name or platform.node() or "meshnode"
+            self.home, name=(run_config and run_config.name) or self.home.config.name or platform.node() or "meshnode"
         )
 
     def _prepare_home(self) -> SiteKey:
@@ -277,7 +277,7 @@ class Node(LocalNode):
             name=config.name or self.home.config.name or platform.node(),
             software=SOFTWARE,
             config=replace(config, port=config.port or self.home.port),
-            port_asked=config.port not in (0, self.home.port),
+            port_asked=config.port not in (0, self.home.port),  # a port that the user chose has no fallback
             publishing=await self._may_publish(),
             may_dial=self._options.may_dial,
         )
@@ -290,13 +290,13 @@ class Node(LocalNode):
         self._services.live_config.follow_store_move()
 
     async def _start(self, *, online: bool) -> None:
-        """Start working on a database that was just opened, with the settings in effect."""
+        """Start adoption, the background tasks and, if `online`, the network, on a database that was just opened."""
         await store_policy(self._runtime, self._mesh.settings.config)
         name = self._mesh.settings.name
         await self.storage.transact(lambda context, tx: store_own_name(tx, context.membership, name))
         self._runtime.started_ms = wall_ms()
         await self.storage.transact(ancestry_periods.announce)  # before the files' writes are signed
-        self._mesh.folder_inbox = None
+        self._mesh.folder_inbox = None  # unknown until the sync folder is read again
         await self._services.start_adoption()
         self._services.definitions.attach()
         await self._services.definitions.update()
@@ -331,8 +331,8 @@ class Node(LocalNode):
             await self._servers.aclose()  # first, so that requests in progress can finish
             if self._folder is not None:
                 async with self._repairing:
-                    if not self._runtime.closed:
-                        await self._folder.stop()
+                    if not self._runtime.closed:  # a failed repair may have ended the node
+                        await self._folder.stop()  # writes the last changes to the sync folder
         finally:
             self._runtime.closing.set()
             async with self._repairing:
@@ -341,6 +341,7 @@ class Node(LocalNode):
                 self._lock.release()
 
     async def _stop(self) -> None:
+        """Stop the background tasks and the network, and close the database if startup got as far as opening it."""
         await cancel_and_wait(*self._tasks)
         await self._disconnect()
         if self._runtime.opened_storage is not None:
@@ -382,6 +383,7 @@ class Node(LocalNode):
                     await self._connect()
 
     async def _reconnect(self) -> None:
+        """Restart the network, and thus every peer session. An offline node stays offline."""
         async with self._mesh.lock:
             if self._network is not None:
                 await self._disconnect()

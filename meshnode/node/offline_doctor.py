@@ -42,14 +42,14 @@ async def diagnose_offline(
 async def _with_database(context: DiagnosticContext) -> AsyncIterator[DiagnosticContext]:
     """Add the database to the context, if it can be opened."""
     home = context.home
-    if not context.founded:
+    if not context.founded:  # the home has no mesh yet
         yield context
         return
     try:
         file = await asyncio.to_thread(database_of, home)
         storage = await asyncio.to_thread(Storage.open, file, None)
     except (MeshError, OSError):  # reported by a check
-        if home.passphrase.said() is None:
+        if home.passphrase.said() is None:  # no passphrase was given
             home.passphrase = Passphrase()  # do not prompt again in every check
         yield context
         return

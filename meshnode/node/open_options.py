@@ -86,6 +86,7 @@ def use_database(home: Home, database: Path | None) -> None:
     if not home.founded:
         _check_usable(home, database)
         home.config = change_settings(home.config_path, {"database": str(database)}).after.config
+    # An adopted file is accepted too, although the node's own tables are elsewhere.
     elif home.database_path.resolve() != database.resolve() and database.resolve() not in adopted_paths(home):
         raise ConfigError(
             f"the node in {home.path} keeps its tables in {home.database_path}, not in {database}: open it with that "

@@ -168,7 +168,7 @@ class BlockingIterator(Iterator[T], Generic[T]):
             self._fetch()
         try:
             return self._ready.popleft()
-        except IndexError:
+        except IndexError:  # the source has ended, or another thread has cancelled
             raise StopIteration from None
 
     def __enter__(self) -> Self:
@@ -198,6 +198,7 @@ class BlockingIterator(Iterator[T], Generic[T]):
             self._ended = True
 
     async def _next_items(self) -> list[T]:
+        """Read the next `_at_once` items, or fewer if the source ends or fails. Runs on the event loop."""
         items: list[T] = []
         try:
             while len(items) < self._at_once:

@@ -139,7 +139,11 @@ def check_name(name: str) -> None:
 
 
 def _remove_unfinished(home: Home, key: SiteKey) -> None:
-    """Remove the unpublished state of an interrupted attempt, keeping any application tables."""
+    """Remove the database state that an interrupted attempt to create or join a mesh left behind.
+
+    The default database is deleted whole. One that the user chose may hold application tables, so only meshnode's are
+    dropped, and only if they do not belong to another site.
+    """
     if home.database_path == home.path / DATABASE:
         for suffix in ("", "-wal", "-shm"):
             home.database_path.with_name(home.database_path.name + suffix).unlink(missing_ok=True)

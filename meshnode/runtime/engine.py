@@ -113,11 +113,14 @@ class Engine:
         commit_group(self.context, first, waiting)
 
     def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
-        """Create or check a table, register it, apply its held events and publish its existing rows."""
+        """Create or check a table, register it, apply its held events and publish its existing rows.
+
+        `linked` lists the connected peers, whose sessions restage their own frames if the table's class changes.
+        """
         context = self.context
 
         def register(tx: Tx) -> ReplicatedTable:
-            if spec.renamed and table_exists(tx, spec.text):  # only a registered table can be altered
+            if spec.renamed and table_exists(tx, spec.text):  # renames need it registered as it is now
                 registry.register(context, tx, replace(spec, key={}, columns={}), linked=linked)
             declare_renames(context, tx, spec)
             claim(context, tx, spec)  # takes over a table that was created from a member's definition
@@ -137,9 +140,9 @@ class Engine:
         """
         context = self.context
         more = context.transact(lambda tx: purge.step(context, tx) or schema_changes.step(context, tx))
-        if not more and context.pending.untried_rows:
+        if not more and context.pending.untried_rows:  # skipped because triggers rolled back their batch too often
             more = context.transact(lambda tx: materialize.retry_skipped_rows(context, tx))
-        if not more and context.pending.waiting_rows:
+        if not more and context.pending.waiting_rows:  # a large value that they wait for may have arrived
             more = context.transact(lambda tx: content_retry.step(context, tx))
         return more
 

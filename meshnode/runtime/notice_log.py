@@ -28,7 +28,7 @@ class NoticeLog:
         for notice in notices:
             subject = (notice.kind, notice.site)
             if subject not in self._logged and len(self._logged) >= SUBJECTS:
-                subject = ("", b"")
+                subject = ("", b"")  # further subjects share one entry, which bounds the memory
             now = self._now()
             logged_at, unlogged = self._logged.get(subject, (-EVERY_S, 0))
             unlogged += notice.count

@@ -45,9 +45,9 @@ class ReadAhead:
 
     def serve(self, database: Database, changes: int) -> None:
         """Run waiting queries after a commit of `changes` changes. Never raises, because the write succeeded."""
-        if not 0 < changes <= FEW_CHANGES:
+        if not 0 < changes <= FEW_CHANGES:  # reading a large commit would hold up the writer
             return
-        for each in self._waiting[:FEW_READERS]:
-            if each.found is None:
+        for waiting in self._waiting[:FEW_READERS]:
+            if waiting.found is None:  # otherwise its subscriber has yet to take an earlier result
                 with suppress(Exception), database.snapshot() as tx:
-                    each.found = each.query(tx)
+                    waiting.found = waiting.query(tx)

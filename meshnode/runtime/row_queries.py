@@ -68,7 +68,7 @@ def table_view(
     horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None
     view = TableView(table=entry.text, key=[], columns=[], horizon=horizon, table_class=entry.table_class.value)
     table = open_replicated_table(tx, entry)
-    if isinstance(table, str):
+    if isinstance(table, str):  # the reason why it cannot be used
         return replace(view, unusable=table)
     rows, withheld = queries.row_counts(tx, table, rows_counted)
     shown = file_rows.count_shown(tx, table.no, rows) if table.no in in_files else rows
@@ -158,7 +158,7 @@ def notice_views(tx: Tx) -> list[NoticeView]:
 
 def _row_of(tx: Tx, table: queries.Table, change: ChangeView) -> RowView | None:
     """Return the changed row as it is now, or None if it was deleted or its key no longer fits the table."""
-    key = complete_key(tx, table.destination, change.key)
+    key = complete_key(tx, table.destination, change.key)  # adds the hidden key column, if the table has one
     if not change.exists or not table.destination.resolves(key):
         return None
     row = table.get(key)
@@ -166,7 +166,7 @@ def _row_of(tx: Tx, table: queries.Table, change: ChangeView) -> RowView | None:
 
 
 def row_view(row: queries.Row) -> RowView:
-    """Convert a stored row to its API view."""
+    """Convert a stored row to its API view, without the columns that the protocol adds for its own use."""
     return RowView(
         key=without_internal(row.key),
         columns=without_internal(row.columns),

@@ -31,19 +31,23 @@ class NamedSite(msgspec.Struct, frozen=True):
 
 
 def find_site(named: str, known: Iterable[NamedSite], whose: str = "member") -> bytes:
-    """Return the site with this id, key or name. Raises NotFoundError if none matches, UsageError if several do."""
+    """Return the site with this id, key or name. Raises NotFoundError if none matches, UsageError if several do.
+
+    An id takes precedence over a name, and an active site over a retired one. `whose` is the noun for the sites in the
+    error message.
+    """
     sites = list(known)
     site_id = site_text(site_id_of(bytes.fromhex(named))) if _PUBLIC_KEY.fullmatch(named) else named.lower()
-    found = [each for each in sites if site_id in (site_text(each.site), short_text(each.site))]
-    found = found or [each for each in sites if each.name == named]
-    found = [each for each in found if each.current] or found
-    if not found:
+    matches = [each for each in sites if site_id in (site_text(each.site), short_text(each.site))]
+    matches = matches or [each for each in sites if each.name == named]
+    matches = [each for each in matches if each.current] or matches
+    if not matches:
         hint = did_you_mean(named, [each.name for each in sites if each.name])
         raise NotFoundError(f"no {whose} has the name or site id {quoted(named)}{hint or _LISTED}")
-    if len(found) > 1:
-        ids = ", ".join(site_text(each.site) for each in found)
+    if len(matches) > 1:
+        ids = ", ".join(site_text(each.site) for each in matches)
         raise UsageError(f"several members are called {quoted(named)}; use a site id instead: {ids}")
-    return found[0].site
+    return matches[0].site
 
 
 def find_member_view(named: str, views: Sequence[MemberView]) -> MemberView:
@@ -62,6 +66,6 @@ def named_sites(tx: Tx, members: Iterable[Member]) -> list[NamedSite]:
 
 def store_own_name(tx: Tx, membership: Membership, name: str) -> None:
     """Record this device's name after a rename, so that lookups find it as they find a renamed peer."""
-    own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
-    if own is not None and named_sites(tx, [own])[0].name != name:
+    own_member = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
+    if own_member is not None and named_sites(tx, [own_member])[0].name != name:
         meta.write(tx, meta.DEVICE_NAME, name)

@@ -178,9 +178,10 @@ class Storage:
     def submit(
         self, job: Callable[[Engine], T], lane: bytes | None = OWN, *, joinable: bool = False
     ) -> asyncio.Future[T]:
-        """Queue a job like `write`, fixing its order at once. A `joinable` job may share a commit with others.
+        """Queue a job for the writer thread, fixing its order at once. A `joinable` job may share a commit.
 
-        Cancelling the future does not stop the job or the change notification.
+        `lane` is the peer that the job serves, or OWN for a local job; lanes take turns. Cancelling the future does not
+        stop the job or the change notification.
         """
         _ = self.engine  # raises if the storage is read-only
         writer = self._writer
@@ -197,7 +198,7 @@ class Storage:
             queued = writer.submit(
                 lambda: self._run(self.engine, job, OWN if joinable else lane, queued_at), lane, joinable=joinable
             )
-        except RuntimeError:
+        except RuntimeError:  # the writer has shut down
             answer.set_exception(ClosedError(CLOSED_MESSAGE))
         else:
             queued.add_done_callback(notify_loop)
@@ -245,6 +246,7 @@ class Storage:
         self._notices.log(notices)
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
+        """Record metrics for the events that a job processed, if any. `lane` is the peer that sent them, or OWN."""
         verdicts = engine.context.outcomes.drain_verdict_counts()
         self.meter.record_verdicts(verdicts, seconds)
         if verdicts:
@@ -321,6 +323,7 @@ class Storage:
         await asyncio.to_thread(self._close)
 
     def _close(self) -> None:
+        """Wait for queued reads and writes, then close the connections. Read-only storage has only the reader."""
         self._closing = True
         self._readers.shutdown()
         if self._verifiers is not None:

@@ -32,7 +32,7 @@ class VerifierProcess:
     """A worker process. It must be discarded after `verify` raises OSError."""
 
     def __init__(self, command: Sequence[str], *, answer_s: float = ANSWER_S, idle_s: float = IDLE_S) -> None:
-        """Start the process. Raises OSError on failure."""
+        """Start the process, or raise OSError. It is killed if busy for `answer_s`, or unused for `idle_s`."""
         self.ended = False
         self._answer_s, self._idle_s = answer_s, idle_s
         self._last_active = time.monotonic()  # the last request or response
@@ -109,5 +109,13 @@ def command(start: str = _START) -> list[str] | None:
     if getattr(sys, "frozen", False) or not Path(sys.executable or "").stem.lower().startswith("python"):
         return None
     # An editable install is not on sys.path, and relative entries depend on the working directory.
-    own = str(Path(meshnode.__file__ or "").parent.parent)
-    return [sys.executable, "-I", "-S", "-c", start, own, *(path for path in sys.path if os.path.isabs(path))]
+    package_parent = str(Path(meshnode.__file__ or "").parent.parent)
+    return [
+        sys.executable,
+        "-I",
+        "-S",
+        "-c",
+        start,
+        package_parent,
+        *(path for path in sys.path if os.path.isabs(path)),
+    ]

@@ -94,10 +94,10 @@ class VerifierPool:
     def verify(self, events: Sequence[bytes], context: VerificationContext) -> Future[Sequence[VerificationResult]]:
         """Start verifying a batch. Raises RuntimeError after `close`."""
         if len(events) <= FEW_EVENTS and sum(map(len, events)) <= FEW_BYTES:
-            return finished(_verify_locally(events, context))
+            return finished(_verify_locally(events, context))  # faster than a handoff to a thread
         if self._now() - self._burst_start > BURST_S:
             self._burst, self._burst_start = 0, self._now()
-        self._burst += len(events)
+        self._burst += len(events)  # many events within BURST_S start a worker
         return self._threads.submit(self._verify, events, context)
 
     def expect(self, events: int) -> None:
@@ -118,7 +118,7 @@ class VerifierPool:
         slot = self._free.get()
         try:
             process = slot.running
-            if process is not None and len(events) >= SOME_EVENTS:
+            if process is not None and len(events) >= SOME_EVENTS:  # a smaller batch is not worth the round trip
                 return _verify_in_worker(process, events, context)
             if self._burst >= MANY_EVENTS:
                 self._start_worker(slot)  # the current batch does not wait for the worker
@@ -162,6 +162,7 @@ class VerifierPool:
 def _verify_in_worker(
     process: VerifierProcess, events: Sequence[bytes], context: VerificationContext
 ) -> Sequence[VerificationResult]:
+    """Verify a batch in a worker, which is sent the keys of the known signers. Raises OSError if the worker fails."""
     keys = [(site, key) for site in signers_untrusted(events) if (key := context.keyring.key_of(site)) is not None]
     verified = process.verify(VerifyRequest(context.mesh_id, keys, list(events)))
     return accept_worker_results(

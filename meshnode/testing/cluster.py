@@ -90,6 +90,7 @@ class Cluster(Generic[N]):
                 await asyncio.to_thread(folder.cleanup)
 
     async def add(self, name: str, *, paired: bool) -> N:
+        """Start a node on the first node's side of any partition. If `paired`, it joins that node's mesh."""
         if not isinstance(name, str) or any(device.name == name for device in self._devices):
             raise UsageError(f"each node needs its own name, as a string: cannot use {name!r}")
         home = Path(tempfile.mkdtemp(prefix="", dir=self._open_folder()))
@@ -114,16 +115,18 @@ class Cluster(Generic[N]):
         return device.node
 
     async def partition(self, nodes: Sequence[N]) -> None:
+        """Cut these nodes off from the rest as one group, or without any, isolate every node."""
         groups = [[self._device_of(node) for node in nodes]] if nodes else [[device] for device in self._devices]
-        first = 1 + max((device.side for device in self._devices), default=0)
-        sides = {device.name: side for side, devices in enumerate(groups, first) for device in devices}
+        first_unused_side = 1 + max((device.side for device in self._devices), default=0)
+        sides = {device.name: side for side, devices in enumerate(groups, first_unused_side) for device in devices}
         await self._reconnect(self._devices, sides)
 
     async def heal(self) -> None:
         await self._reconnect(self._devices, {device.name: 0 for device in self._devices})
 
     async def wait_synced(self, timeout_s: float) -> None:
-        self._open_folder()
+        """Wait for each pair of nodes that are in the same mesh and on the same side of any partition."""
+        self._open_folder()  # raises if the mesh is closed
         deadline = asyncio.get_running_loop().time() + timeout_s
         statuses = [(device, await self._status(device)) for device in self._devices]
         for (device, status), (peer, peer_status) in permutations(statuses, 2):
@@ -135,6 +138,7 @@ class Cluster(Generic[N]):
         return await self._runner.start(Node(home, wanted=options))
 
     def _may_dial(self, name: str, address: Address) -> bool:
+        """Return whether the address belongs to a node on the named node's side of any partition."""
         sides = {device.side for device in self._devices if device.name == name}
         return any(device.port == address.port and device.side in sides for device in self._devices)
 
@@ -143,7 +147,7 @@ class Cluster(Generic[N]):
 
         Devices move to their new `sides` only while offline, or events could cross an old and a new connection.
         """
-        self._open_folder()
+        self._open_folder()  # raises if the mesh is closed
         online = [device for device in devices if (await self._status(device)).online]
         for device in online:
             await self._runner.call(device.node, partial(Node.set_online, online=False))
@@ -175,11 +179,12 @@ class Cluster(Generic[N]):
 
 
 async def _wait_for_peer(node: Node, *, peer: Status, deadline: float) -> None:
+    """Wait until `node` is in sync with `peer`. Raises BehindError at `deadline`, a time of the event loop."""
     clock = asyncio.get_running_loop().time
     while True:
         try:
             await node.wait_synced(peer.site, timeout_s=round(max(0.0, deadline - clock()), 1))
-        except NotFoundError:
+        except NotFoundError:  # the peer's membership record has not reached this node yet
             if clock() >= deadline:
                 raise BehindError(f"sync is incomplete: not every node has heard of {peer.name!r}") from None
             await asyncio.sleep(_POLL_S)

@@ -46,11 +46,11 @@ class FileGuard:
         self._database = database.resolve()  # as SQLite does to name the WAL
         self._wal = Path(f"{self._database}-wal")
         paths = (self._database, self._wal, Path(f"{self._database}-shm"))
-        self._files = {path: found for path in paths if (found := _file_id(path))}
+        self._files = {path: file_id for path in paths if (file_id := _file_id(path))}
         self._locks = lock_files(self._database)
         self._closed = False
-        for found in self._files.values():
-            _open_files.setdefault(found, self)
+        for file_id in self._files.values():
+            _open_files.setdefault(file_id, self)
 
     def displaced(self) -> Path | None:
         """Return a path that no longer names the file that the connection has open, or None."""
@@ -66,6 +66,7 @@ class FileGuard:
 
     def lock_writer(self) -> bool:
         """Secure the write lock of a transaction that has just begun. Return False if it must begin again."""
+        # `_locks` back up SQLite's own, which closing the file elsewhere would drop. Not every platform has them.
         return self._locks is None or self._closed or self._locks.lock_writer()
 
     def unlock_writer(self) -> None:
@@ -77,9 +78,9 @@ class FileGuard:
         """Release the locks and stop watching. Idempotent."""
         if self._locks is not None:
             self._locks.release()
-        for found in self._files.values():
-            if _open_files.get(found) is self:
-                del _open_files[found]
+        for file_id in self._files.values():
+            if _open_files.get(file_id) is self:  # another connection may have registered the file first
+                del _open_files[file_id]
         self._files, self._closed = {}, True
 
 

@@ -114,7 +114,7 @@ def is_locked(path: Path) -> bool:
 
 
 def _close_idle() -> None:
-    """Close the released descriptors of files that are no longer locked."""
+    """Close the unused descriptors of files that are no longer locked. Closing others could drop SQLite's locks."""
     for descriptor in _take_idle():
         with suppress(OSError):
             if _holder(descriptor, _WHOLE_FILE) is not None:

@@ -35,7 +35,7 @@ class Debouncer:
         self._previous: Fingerprint | str = "never"
 
     def should_report(self, stamp: Fingerprint | str) -> bool:
-        """Return whether this stamp is new and matches the previous poll."""
+        """Record a poll. Return True, once per version, when the file's `stamp` is the same as at the previous poll."""
         is_stable = stamp == self._previous
         self._previous = stamp
         if not is_stable or stamp == self._reported:

@@ -34,7 +34,7 @@ class DatabaseWatch:
 
     def __enter__(self) -> Self:
         self._descriptor = _inotify(self._path.parent)
-        if self._descriptor >= 0:
+        if self._descriptor >= 0:  # inotify is available
             asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
         return self
 
@@ -47,6 +47,7 @@ class DatabaseWatch:
 
     @property
     def poll_s(self) -> float:
+        """The polling interval. With inotify, polling is only a fallback."""
         return CAPTURE_RETRY_S if self._descriptor >= 0 else CAPTURE_POLL_S
 
     def stamp(self) -> tuple[object, object]:

@@ -75,6 +75,7 @@ class LoopThread:
                 "BlockingNode.open to run callbacks on another thread"
             )
         try:
+            # Wait in short steps, so that Ctrl-C can interrupt on every platform.
             while not concurrent.futures.wait([future], timeout=LOOK_S).done:
                 pass
             return future.result()
@@ -105,6 +106,7 @@ class LoopThread:
         if self.on_loop_thread:
             return
         end = None if seconds is None else time.monotonic() + seconds
+        # Wait in short steps, so that Ctrl-C can interrupt on every platform.
         while not self._ended.wait(LOOK_S) and (end is None or time.monotonic() < end):
             pass
 
@@ -137,13 +139,13 @@ def _at_exit(loop: LoopThread) -> None:
     `atexit` runs too late. Without this hook an open node ends as in a crash, which loses no acknowledged write.
     """
     register = getattr(threading, "_register_atexit", None)
-    if register is None:
+    if register is None:  # it is private to CPython
         return
-    kept = weakref.ref(loop)
+    loop_ref = weakref.ref(loop)
 
     def end() -> None:
-        found = kept()
-        if found is not None and not found.closed:
-            found.close(EXIT_S)
+        live_loop = loop_ref()
+        if live_loop is not None and not live_loop.closed:
+            live_loop.close(EXIT_S)
 
     register(end)

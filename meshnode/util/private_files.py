@@ -71,7 +71,7 @@ def open_file(path: Path) -> BinaryIO:
     """Open a regular file for reading. Anything else raises OSError, since a pipe could block forever."""
     try:
         descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0))
-    except BlockingIOError:
+    except BlockingIOError:  # the file may be under a Linux lease
         if not path.is_file():
             raise
         descriptor = os.open(path, os.O_RDONLY)  # waits for the end of a lease (`file_use`)

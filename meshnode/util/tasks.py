@@ -62,7 +62,7 @@ async def shielded(work: Awaitable[T]) -> T:
     """
     task = asyncio.ensure_future(work)
     if not task.done():
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # marks the exception as retrieved
         await asyncio.wait({task})
     return task.result()
 

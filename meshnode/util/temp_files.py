@@ -29,7 +29,7 @@ class TempFile:
             self.path = folder / f"{_PREFIX}{os.urandom(8).hex()}"
             self.file = create_private_file(self.path)
             _lock(self.file.fileno(), wait=True)  # waits for any process that is removing it
-            if self.path.exists():
+            if self.path.exists():  # before it was locked, another process may have taken it for a leftover
                 return
             self.file.close()
         raise OSError(None, "another program keeps removing the temporary file")
